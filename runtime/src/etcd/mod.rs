@@ -110,6 +110,9 @@ struct Socket {
     /// The gateway has finished with this connection. Its last output is sent, and then the client closes it. If this
     /// side did so first, data on its way from the client would destroy the output.
     is_closing: bool,
+    /// The sending direction is closed. Closing it raises an event each time, so doing it at every event would keep the
+    /// loop busy for as long as the client stays.
+    is_shut_down: bool,
 }
 
 impl Socket {
@@ -372,7 +375,8 @@ impl EtcdPort {
                 }
             };
             tracing::debug!(connection = number, %address, "connection over HTTP");
-            self.sockets.insert(number, Socket { pipe, tls, active_at: now, is_paused: false, is_closing: false });
+            let socket = Socket { pipe, tls, active_at: now, is_paused: false, is_closing: false, is_shut_down: false };
+            self.sockets.insert(number, socket);
             self.gateway.connect(number);
             self.next += 1;
         }
@@ -489,7 +493,8 @@ impl EtcdPort {
             }
             socket.push(output);
         }
-        if socket.is_closing && socket.pipe.queued() == 0 {
+        if socket.is_closing && socket.pipe.queued() == 0 && !socket.is_shut_down {
+            socket.is_shut_down = true;
             // If this fails the connection is broken, which the next read reports.
             let _ = socket.pipe.end();
             self.readable.insert(number);

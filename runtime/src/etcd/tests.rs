@@ -181,6 +181,23 @@ fn silent_and_slow_connections_are_closed_at_a_fixed_time() {
     assert!(side.port.sockets.is_empty() && side.port.deadlines.is_empty());
 }
 
+#[test]
+fn a_refused_client_that_stays_connected_causes_no_work() {
+    let mut side = side(status(|_| ()));
+    let mut socket = side.connect();
+    socket.write_all(&[0xff; 100]).unwrap();
+    side.rest(&mut socket);
+    (0..3).for_each(|_| side.turn());
+    assert_eq!(side.port.sockets.len(), 1, "the client has time to close it");
+    assert!(side.port.deadline().is_some_and(|at| at > side.now));
+    let mut events = Events::with_capacity(16);
+    side.poll.poll(&mut events, Some(Duration::ZERO)).unwrap();
+    assert!(events.is_empty(), "{events:?}");
+    drop(socket);
+    (0..3).for_each(|_| side.turn());
+    assert!(side.port.sockets.is_empty(), "its end is noticed");
+}
+
 /// Opens connections up to the limit, and sends `first` on each.
 fn crowd(side: &mut Side, first: &[u8]) -> Vec<Socket> {
     let mut sockets = Vec::new();
