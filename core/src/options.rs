@@ -67,7 +67,9 @@ pub struct Options {
     pub snapshot_interval: u64,
     /// A snapshot is also taken when the log has grown by this many bytes since the last one, and by at least the size
     /// of that one. So the data that a restart reads, and the size of the log in memory and on disk, follow the size of
-    /// the state, and snapshots never write more bytes than the log itself. Zero turns this rule off.
+    /// the state, and snapshots never write more bytes than the log itself. Another one follows a compaction that
+    /// discards this many bytes of history, and at least half as many as remain in the state. Zero turns both rules
+    /// off.
     pub snapshot_growth: u64,
     /// Maximum number of batches in the log. At half of that a snapshot is taken regardless of the interval. At the
     /// limit, the leader refuses new commands as overloaded until a snapshot is done. The limit must allow for all

@@ -131,6 +131,8 @@ pub struct Node<S> {
     restored: Option<(Machine<S>, ConfigurationHistory)>,
     /// The revisions in the durable snapshot, and in the one that was begun last.
     revisions: (Revision, Revision),
+    /// The largest size of the service's history since a snapshot was last begun, asked for or restored.
+    history_peak: u64,
     /// Clients that wait for a block of the durable snapshot.
     copies: Vec<Copied>,
     /// Trace events of the opening, reported with the first output.
@@ -228,6 +230,7 @@ impl<S: Service> Node<S> {
             replica,
             applied: machine.applied(),
             put_off: false,
+            history_peak: machine.service().history_size(),
             machine,
             history,
             taking: None,
@@ -584,6 +587,9 @@ impl<S: Service> Node<S> {
                 reply(turn, latencies, waiter, answer);
             }
             answers.clear();
+            if self.config.options.snapshot_growth > 0 {
+                self.see_history_size();
+            }
             self.begin_snapshot_if_due(out);
         }
     }

@@ -43,6 +43,20 @@ impl<S: Service> Node<S> {
             && (self.replica.wants_compaction() || self.taking.is_some() && self.journal.wants_block())
     }
 
+    /// Asks for a snapshot if a compaction has discarded much. A restart would otherwise rebuild all of that history,
+    /// only to discard it again. The bound of half the remaining state keeps snapshots in proportion to the writes.
+    #[inline]
+    pub(super) fn see_history_size(&mut self) {
+        let service = self.machine.service();
+        let kept = service.history_size();
+        self.history_peak = self.history_peak.max(kept);
+        let discarded = self.history_peak - kept;
+        if discarded >= self.config.options.snapshot_growth && discarded >= service.size().saturating_add(kept) / 2 {
+            self.history_peak = kept;
+            self.replica.want_snapshot(self.applied);
+        }
+    }
+
     #[inline]
     pub(super) fn begin_snapshot_if_due(&mut self, out: &mut Vec<Output>) {
         let index = self.applied;
@@ -56,6 +70,7 @@ impl<S: Service> Node<S> {
         self.replica.begin_snapshot();
         let taking = Snapshotter::begin(&mut self.machine, &self.history);
         self.revisions.1 = self.machine.revision();
+        self.history_peak = self.machine.service().history_size();
         self.journal.draft_snapshot(index, taking.state_hash(), self.config.options.snapshot_block, out);
         self.taking = Some(taking);
         out.push(Output::Note(Note::SnapshotBegun { index }));
@@ -142,6 +157,7 @@ impl<S: Service> Node<S> {
         if let Some((machine, history)) = self.restored.take().filter(|_| seal.index > self.applied) {
             (self.machine, self.history) = (machine, history.clone());
             self.revisions.0 = self.machine.revision();
+            self.history_peak = self.machine.service().history_size();
             self.watches.see_changes(self.machine.service());
             self.applied = seal.index;
             self.with_turn(out, |replica, turn| replica.install(turn, seal, history));

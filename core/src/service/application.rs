@@ -222,6 +222,13 @@ impl Service for Application {
         }
     }
 
+    fn history_size(&self) -> u64 {
+        match self {
+            Application::Store(store) => store.history_size(),
+            Application::Dummy(dummy) => dummy.history_size(),
+        }
+    }
+
     fn oldest(&self) -> Revision {
         match self {
             Application::Store(store) => store.oldest(),

@@ -165,6 +165,11 @@ pub trait Service {
         0
     }
 
+    /// Bytes that it keeps of earlier states besides, approximately. If they fall by much, the node takes a snapshot.
+    fn history_size(&self) -> u64 {
+        0
+    }
+
     /// The oldest revision whose events can still be read.
     fn oldest(&self) -> Revision {
         self.revision()

@@ -8,6 +8,7 @@
 //! elect n0                                       n0 becomes the leader, while all other timers stand still
 //! register n0 | keep-alive n0 | close n0         of the client's session
 //! put n0 k v | delete n0 k | cas n0 k old new    a write; `&` joins requests that arrive in one loop iteration
+//! compact n0 7                                   a write that discards the history before this revision
 //! get n0 k                                       a read
 //! participant n1 get k | stale n1 get k          a quorum read, or a stale read, served by this node
 //! pretend n0 get put k v                         sends the rest of the line as a read, even if it writes
@@ -88,7 +89,7 @@ fn one(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
         "suggest" => suggest(cluster, node()?),
         "change" => change(cluster, node()?, &words[2..]),
         "transfer" => transfer(cluster, node()?, words.get(2).copied()),
-        "put" | "delete" | "cas" | "get" => request(cluster, node()?, name, words.get(2..).unwrap_or(&[]), Sequence(0)),
+        "put" | "delete" | "cas" | "get" | "compact" => request(cluster, node()?, name, &words[2..], Sequence(0)),
         "participant" | "stale" => read(cluster, node()?, name, words.get(2..).unwrap_or(&[])),
         "pretend" => pretend(cluster, node()?, word(2)?, &words[3..].join(" ")),
         "again" => again(cluster, node()?, words.get(2).copied()),

@@ -164,6 +164,10 @@ impl History {
         last.map_or(Revision(0), |change| change.revision)
     }
 
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
     pub fn fingerprint(&self) -> u64 {
         hash_words([self.fingerprint, self.end, self.compacted.0])
     }

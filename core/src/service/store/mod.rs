@@ -293,6 +293,10 @@ impl Service for Store {
         self.bytes()
     }
 
+    fn history_size(&self) -> u64 {
+        self.history.bytes()
+    }
+
     fn oldest(&self) -> Revision {
         self.history.compacted()
     }
