@@ -4,11 +4,14 @@
 //! seconds. By default mimalloc returns part of it to the system first, and the system then clears every page before it
 //! hands it out again. With 256 clients this took 5 % of the members' processor time. On virtual machines whose host
 //! provides memory on demand, a single page can take milliseconds, and no client gets an answer meanwhile.
+//!
+//! mimalloc looks at the time only when it is at work. So an idle member would keep its free memory for ever, such as
+//! that of a compacted history, and a thread has to ask for its return.
 
-#![expect(unsafe_code, reason = "the allocator's options are set by a function in C")]
+#![expect(unsafe_code, reason = "the allocator is controlled by functions in C")]
 
-use libmimalloc_sys::{mi_option_set_default, mi_option_t};
-use std::ffi::c_long;
+use libmimalloc_sys::{mi_collect, mi_option_set_default, mi_option_t, mi_thread_init};
+use std::{ffi::c_long, time::Duration};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -18,11 +21,25 @@ const PURGE_DELAY: mi_option_t = 15;
 
 /// Milliseconds. Under full load snapshots follow each other several times faster.
 const KEEP_FREE_MS: c_long = 10_000;
+const RETURN_EVERY: Duration = Duration::from_secs(1);
 
 /// Keeps freed memory for [`KEEP_FREE_MS`]. The environment variable `MIMALLOC_PURGE_DELAY` takes precedence.
 pub fn keep_free_memory() {
     // SAFETY: the call stores a number, and every delay is valid.
     unsafe { mi_option_set_default(PURGE_DELAY, KEEP_FREE_MS) };
+}
+
+/// Returns memory of all threads to the system once it has been free for long enough. Never ends.
+pub fn return_free_memory() {
+    // SAFETY: any thread may call it, any number of times. Without it, a thread that has not allocated collects
+    // nothing.
+    unsafe { mi_thread_init() };
+    loop {
+        #[expect(clippy::disallowed_methods, reason = "this thread has nothing else to do")]
+        std::thread::sleep(RETURN_EVERY);
+        // SAFETY: any thread may call it, and it touches only free memory.
+        unsafe { mi_collect(false) };
+    }
 }
 
 #[cfg(test)]

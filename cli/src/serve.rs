@@ -1,6 +1,7 @@
 //! `ios init` formats the data directory of a member, `ios serve` runs the member.
 
 use crate::{
+    allocator,
     arguments::{Global, MemberArguments, Serve},
     config::{ClusterFile, Listen},
     connection::file,
@@ -95,6 +96,7 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, Failure> {
     let server = Server::start(config_of(&file, id, data.clone()), application(&file));
     let server = server.map_err(|error| start_error(error, &command))?;
     stopper.set(server.stopper()).expect("there is one server");
+    thread("free memory", allocator::return_free_memory)?;
     if is_new && serve.replace {
         let (global, address) = (global.clone(), file.member(id).expect("checked above").client.clone());
         thread("new disk", move || member::replace_when_ready(&global, id, &address))?;

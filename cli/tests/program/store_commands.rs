@@ -235,3 +235,22 @@ fn a_full_store_refuses_growth_and_serves_everything_else() {
     check(&cluster, &["delete", "a"], "OK\n", 0);
     check(&cluster, &["put", "c", "1"], "OK\n", 0);
 }
+
+#[test]
+#[cfg(target_os = "linux")]
+fn an_idle_member_returns_the_memory_of_a_compacted_history() {
+    // Without snapshots, the history is the only memory that becomes free.
+    let mut cluster = Cluster::prepare(1, "[node]\nsnapshot_growth = 0");
+    cluster.start_member_after(0, "export MIMALLOC_PURGE_DELAY=2000");
+    cluster.leader();
+    let load = "bench run --clients 4 --keys 1 --value-size 32768 --requests 2000 --warm-up 0s";
+    cluster.ios(&load.split(' ').collect::<Vec<_>>());
+    let resident_kib = || {
+        let status = fs::read_to_string(format!("/proc/{}/status", cluster.pid(0).as_raw_nonzero())).unwrap();
+        let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
+        line.trim_end_matches("kB").trim().parse::<u64>().unwrap()
+    };
+    let before = resident_kib();
+    cluster.ios(&["compact", "2000"]);
+    eventually("half of the history's 64 MiB is returned", || resident_kib() + (32 << 10) < before);
+}
