@@ -4,6 +4,7 @@ use crate::{
     browsers::Names,
     calls::{Action, Addresses, Calls, Member, Reply},
     error, services,
+    shared_replies::SharedReplies,
     transport::{Connection, Event, OUTPUT_MAX, Protocol},
 };
 use bytes::Bytes;
@@ -59,6 +60,7 @@ pub struct Gateway {
     held: BTreeMap<u64, usize>,
     closed: Vec<(u64, String)>,
     calls: Calls,
+    shared_replies: SharedReplies,
     origins: BTreeMap<u64, Origin>,
     numbers: BTreeMap<Origin, u64>,
     requests: Vec<HttpRequest>,
@@ -81,6 +83,7 @@ impl Gateway {
             held: BTreeMap::new(),
             closed: Vec::new(),
             calls: Calls::new(addresses, limits.held / 4),
+            shared_replies: SharedReplies::default(),
             origins: BTreeMap::new(),
             numbers: BTreeMap::new(),
             requests: Vec::new(),
@@ -391,8 +394,8 @@ impl Gateway {
             let Some((connection, stream)) = self.origins.get(&call).copied() else { continue };
             match reply {
                 Reply::Message(message) => {
-                    if let Some(protocol) = self.protocol_mut(connection) {
-                        protocol.send(stream, message);
+                    if let Some(protocol) = self.connections.get_mut(&connection).and_then(Connection::protocol_mut) {
+                        protocol.send(stream, message, &mut self.shared_replies);
                         self.active.insert(connection);
                     }
                 }

@@ -7,6 +7,7 @@ use crate::{
     browsers::{self, Names},
     error::{self, Code, Error},
     json::{self, Method},
+    shared_replies::SharedReplies,
     transport::{Closed, Event, INPUT_MAX, Pipe, Protocol, REQUEST_WITHIN},
 };
 use bytes::Bytes;
@@ -328,7 +329,7 @@ impl Protocol for Connection {
         }
     }
 
-    fn send(&mut self, stream: u32, message: Bytes) {
+    fn send(&mut self, stream: u32, message: Bytes, _: &mut SharedReplies) {
         let mut exchange = self.exchange.borrow_mut();
         let Some((method, reply)) = self.call.as_mut().filter(|_| stream == exchange.number) else { return };
         if !method.has_lines {

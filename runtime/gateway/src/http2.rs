@@ -13,6 +13,7 @@ use crate::{
     authority,
     error::{self, Error},
     grpc::{self, PREFIX},
+    shared_replies::SharedReplies,
     transport::{Closed, Event, MESSAGE_MAX, Pipe, Protocol, REQUEST_WITHIN},
 };
 use bytes::{Buf, Bytes, BytesMut};
@@ -210,13 +211,14 @@ impl Protocol for Connection {
         is_first
     }
 
-    fn send(&mut self, stream: u32, message: Bytes) {
+    fn send(&mut self, stream: u32, message: Bytes, shared: &mut SharedReplies) {
         let Some(stream) = self.streams.get_mut(&stream) else { return };
         let prefix = grpc::prefix(&message);
         if message.len() <= SMALL {
             stream.unsent.push_back(Bytes::from([&prefix, &message[..]].concat()));
         } else {
-            stream.unsent.extend([Bytes::copy_from_slice(&prefix), message]);
+            let (header, body) = shared.split(message);
+            stream.unsent.extend([Bytes::from([&prefix, &header[..]].concat()), body]);
         }
     }
 

@@ -29,6 +29,7 @@ mod http1;
 mod http2;
 mod json;
 mod services;
+mod shared_replies;
 mod transport;
 #[cfg(test)]
 mod tests;

@@ -4,7 +4,7 @@
 //! a [`Pipe`], a pair of buffers. After received bytes, after new replies, and when the socket has taken data,
 //! [`Connection::advance`] polls the library until nothing moves.
 
-use crate::{browsers::Names, error::Error, http1, http2};
+use crate::{browsers::Names, error::Error, http1, http2, shared_replies::SharedReplies};
 use bytes::{Buf, Bytes, BytesMut};
 use http::{Request, Response, StatusCode};
 use hyper::rt::{Read, ReadBufCursor, Write};
@@ -25,10 +25,14 @@ pub(crate) const MESSAGE_MAX: usize = 2 << 20;
 pub(crate) const INPUT_MAX: usize = 256 << 10;
 /// Bytes that may wait for the socket before a library has to stop writing.
 pub(crate) const OUTPUT_MAX: usize = 256 << 10;
+/// The buffer of a longer output is freed once that is sent, because the connection may never need it again.
+const OUTPUT_KEPT: usize = 32 << 10;
 /// How long a client may take for its handshake or for one request.
 pub(crate) const REQUEST_WITHIN: Span = Span::secs(10);
 /// The first bytes of a connection that speaks HTTP/2. No method of HTTP/1.1 begins with them.
 const HTTP2: &[u8] = b"PRI";
+/// All bytes that such a client sends before its first frame.
+const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// Something that a client has done.
 #[derive(Debug)]
@@ -107,7 +111,7 @@ pub(crate) trait Protocol {
     }
 
     /// Queues a message of a reply.
-    fn send(&mut self, stream: u32, message: Bytes);
+    fn send(&mut self, stream: u32, message: Bytes, shared: &mut SharedReplies);
 
     /// Ends a call, after the messages that are queued.
     fn finish(&mut self, stream: u32, result: Result<(), Error>);
@@ -176,13 +180,14 @@ impl Connection {
 
     /// The protocol that the first bytes belong to, if there are enough.
     fn choose(&mut self, since: Time) -> Option<Box<dyn Protocol>> {
-        let length = self.first.len().min(HTTP2.len());
-        let mut protocol: Box<dyn Protocol> = if self.first[..length] != HTTP2[..length] {
-            Box::new(http1::Connection::new(since, self.names.clone()))
-        } else if length == HTTP2.len() {
+        // The buffers of `h2` are large, so a client that stops within the preface gets none.
+        if self.first.len() < PREFACE.len() && PREFACE.starts_with(&self.first) {
+            return None;
+        }
+        let mut protocol: Box<dyn Protocol> = if self.first.starts_with(HTTP2) {
             Box::new(http2::Connection::new(since))
         } else {
-            return None;
+            Box::new(http1::Connection::new(since, self.names.clone()))
         };
         protocol.receive(&std::mem::take(&mut self.first));
         if self.has_ended {
@@ -237,7 +242,8 @@ impl Pipe {
     }
 
     pub fn take_output(&self) -> Bytes {
-        self.0.borrow_mut().output.split().freeze()
+        let output = &mut self.0.borrow_mut().output;
+        if output.len() > OUTPUT_KEPT { std::mem::take(output).freeze() } else { output.split().freeze() }
     }
 
     /// Gives received bytes to `take`, at most `room` of them. At the end of the input there are none.

@@ -116,3 +116,15 @@ fn a_reply_that_is_too_long_ends_its_call_and_not_the_connection() {
     assert_eq!(response, failure(8, too_long), "all ranges are part of one reply");
     assert_eq!(world.gateway.take_closed(), []);
 }
+
+#[test]
+fn http2_begins_only_after_the_whole_preface() {
+    let mut world = World::new();
+    world.gateway.connect(9);
+    world.gateway.receive(9, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r");
+    world.run();
+    assert!(world.gateway.take_output(9).is_empty() && world.gateway.deadline_of(9).is_some());
+    world.gateway.receive(9, b"\n");
+    world.run();
+    assert!(!world.gateway.take_output(9).is_empty(), "the server sends its settings");
+}

@@ -1,0 +1,104 @@
+//! Long replies that differ only in their headers share their memory until they are sent.
+//!
+//! Many clients often read or watch the same long value, and some take their replies slowly or never. A copy for each
+//! would need new memory from the system. The system clears it first, and a virtual machine may have to get it from its
+//! host. That takes milliseconds, in which no client is served.
+//!
+//! Sharing affects only speed: the limits count each reply in full.
+
+use bytes::Bytes;
+use std::{
+    collections::VecDeque,
+    sync::{Arc, Weak},
+};
+
+/// Shorter replies fit into the first window of HTTP/2's flow control, so they rarely wait.
+const SHARED_MIN: usize = 64 << 10;
+/// Different replies that are remembered.
+const REMEMBERED_MAX: usize = 64;
+/// Bytes that select the only reply which is compared in full. They hold the first key and its revisions.
+const BEGINNING: usize = 512;
+/// The tag of field 1 in protocol buffers, which is the header in replies of etcd.
+const HEADER_TAG: u8 = 0x0a;
+
+/// The bodies of recent long replies, oldest first. They are freed as soon as no connection needs them.
+#[derive(Default)]
+pub(crate) struct SharedReplies(VecDeque<Weak<Bytes>>);
+
+struct Body(Arc<Bytes>);
+
+impl AsRef<[u8]> for Body {
+    fn as_ref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl SharedReplies {
+    /// Splits a message in two. The first part is short and may be empty. The second one may share its memory.
+    pub fn split(&mut self, mut message: Bytes) -> (Vec<u8>, Bytes) {
+        if message.len() < SHARED_MIN {
+            return (Vec::new(), message);
+        }
+        let header_length = match message[..] {
+            [HEADER_TAG, length @ ..0x80, ..] => 2 + usize::from(length),
+            _ => 0,
+        };
+        // A slice would keep the whole message in memory.
+        let header = message.split_to(header_length).to_vec();
+        let body = self.find(&message).unwrap_or_else(|| self.remember(message));
+        (header, Bytes::from_owner(Body(body)))
+    }
+
+    fn find(&self, body: &[u8]) -> Option<Arc<Bytes>> {
+        let is_similar = |known: &Arc<Bytes>| known.len() == body.len() && known[..BEGINNING] == body[..BEGINNING];
+        self.0.iter().rev().filter_map(Weak::upgrade).find(is_similar).filter(|known| known[..] == *body)
+    }
+
+    fn remember(&mut self, body: Bytes) -> Arc<Bytes> {
+        self.0.retain(|known| known.strong_count() > 0);
+        if self.0.len() == REMEMBERED_MAX {
+            self.0.pop_front();
+        }
+        let body = Arc::new(body);
+        self.0.push_back(Arc::downgrade(&body));
+        body
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::messages::{
+        etcdserverpb::{RangeResponse, ResponseHeader},
+        mvccpb::KeyValue,
+    };
+    use prost::Message;
+
+    /// Splits a reply whose value ends with `last`, and checks that nothing is lost.
+    fn body(shared: &mut SharedReplies, revision: i64, last: u8) -> Bytes {
+        let value = [&[b'v'; SHARED_MIN][..], &[last]].concat().into();
+        let header = Some(ResponseHeader { revision, ..Default::default() });
+        let kvs = vec![KeyValue { value, ..Default::default() }];
+        let message = RangeResponse { header, kvs, ..Default::default() }.encode_to_vec();
+        let (header, body) = shared.split(message.clone().into());
+        assert!([&header[..], &body].concat() == message);
+        body
+    }
+
+    #[test]
+    fn only_replies_with_equal_bodies_share_their_memory() {
+        let shared = &mut SharedReplies::default();
+        let first = body(shared, 1, 0);
+        assert_eq!(body(shared, 1 << 40, 0).as_ptr(), first.as_ptr());
+        assert_ne!(body(shared, 1, 1).as_ptr(), first.as_ptr());
+    }
+
+    #[test]
+    fn few_replies_are_remembered_and_none_is_kept_in_memory() {
+        let shared = &mut SharedReplies::default();
+        let unsent: Vec<_> = (0..2 * REMEMBERED_MAX as u8).map(|last| body(shared, 1, last)).collect();
+        assert_eq!(shared.0.len(), REMEMBERED_MAX);
+        drop(unsent);
+        assert!(shared.0.iter().all(|known| known.upgrade().is_none()));
+    }
+}
