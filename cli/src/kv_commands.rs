@@ -62,7 +62,7 @@ pub fn run(global: &Global, command: &KvCommand) -> Result<Exit, Failure> {
         KvCommand::Import { etcd: etcd @ Etcd { address: Some(url), .. }, replace, .. } => {
             etcd::import(&mut connection, global, url, etcd, *replace)
         }
-        KvCommand::Import { file: Some(file), replace, .. } => dump::import(&mut connection, global, file, *replace),
+        KvCommand::Import { file, replace, .. } => dump::import(&mut connection, global, file.as_deref(), *replace),
         KvCommand::Txn { text } => transactions::run(&mut connection, global, text),
         KvCommand::Lease(command) => leases::run(&mut connection, global, command),
         KvCommand::Count { prefix, at } if prefix.is_some() || at.is_some() => {

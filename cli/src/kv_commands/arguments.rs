@@ -135,8 +135,7 @@ pub enum KvCommand {
                              zcat sessions.jsonl.gz | ios import - --replace\n  \
                              ios import --etcd http://10.0.0.7:2379")]
     Import {
-        /// File to read; - is standard input
-        #[arg(required_unless_present = "address")]
+        /// File to read; standard input if it is - or left out
         file: Option<PathBuf>,
         #[command(flatten)]
         etcd: Etcd,

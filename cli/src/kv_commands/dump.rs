@@ -37,7 +37,7 @@ use serde_json::json;
 use std::{
     collections::BTreeMap,
     fs::File,
-    io::{self, BufRead, BufReader, Read, Seek},
+    io::{self, BufRead, BufReader, IsTerminal, Read, Seek},
     path::Path,
 };
 
@@ -302,7 +302,16 @@ fn open(path: &Path) -> Result<File, Failure> {
 // ---- Import.
 
 /// Writes all keys of an export. With `replace`, deletes the other keys with its prefix.
-pub fn import(connection: &mut Connection, global: &Global, path: &Path, replace: bool) -> Result<Exit, Failure> {
+pub fn import(
+    connection: &mut Connection,
+    global: &Global,
+    path: Option<&Path>,
+    replace: bool,
+) -> Result<Exit, Failure> {
+    if path.is_none() && io::stdin().is_terminal() {
+        return Err(Failure::new(Exit::Usage, "name a file, or pipe an export into this command, or use --etcd"));
+    }
+    let path = path.unwrap_or(Path::new("-"));
     let file = open(path)?;
     let mut reader = Reader::open(&file, path).map_err(not_done)?;
     while reader.next().map_err(not_done)?.is_some() {}

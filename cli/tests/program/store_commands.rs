@@ -184,7 +184,7 @@ fn an_export_holds_everything_and_another_cluster_takes_it() {
     // A part, through a pipe. Other keys stay.
     let part = old.command(&["export", "k000"]).output().unwrap().stdout;
     new.ios(&["txn", "delete k0001; put k0002 old; put k000x 1; put k 1"]);
-    let output = pipe(&new, &["import", "-", "--replace"], &part);
+    let output = pipe(&new, &["import", "--replace"], &part);
     assert_eq!(String::from_utf8(output.stdout).unwrap(), "10 keys written, 1 deleted\n");
     check(&new, &["txn", "get k0001; get k0002; get k; exists k000x"], "1; 2; 1; false\n", 0);
 }
