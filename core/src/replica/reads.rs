@@ -203,8 +203,6 @@ impl Replica {
         if !self.has_followers(leader, turn.now) {
             return self.become_follower(turn, StepDown::NoQuorum);
         }
-        let (commit_index, least) = (self.log.commit_index(), self.options.election_timeout);
-        self.role.leader_mut().sample(commit_index, turn.now, least);
         self.beat(turn);
     }
 
@@ -217,6 +215,8 @@ impl Replica {
         let index = self.read_index(leader);
         let confirms = leader.opened && self.takes_part();
         let leader = self.role.leader_mut();
+        // In every round, because the timer of the regular heartbeat never fires while reads keep starting rounds.
+        leader.sample(self.log.commit_index(), turn.now, self.options.election_timeout);
         leader.round += 1;
         self.timers[Timer::Heartbeat] = turn.now + heartbeat;
         let (view, round) = (leader.view, leader.round);
