@@ -20,7 +20,7 @@ use std::{fs, path::Path};
 
 /// The number of attempts to flip a bit that matters.
 const FLIP_ATTEMPTS: usize = 30;
-/// Time limit for a member to refuse a wrong directory.
+/// Time limit for a member to refuse a wrong directory, or to report a damaged one.
 const REFUSED_WITHIN: Span = Span::secs(20);
 /// The log message of a member with missing records.
 const LOST_MESSAGE: &str = "the disk lost records";
@@ -103,7 +103,9 @@ fn restart_damaged(cluster: &mut TestCluster, id: u8) -> Result<(), RunError> {
             "n{id} does not start, although its peers can repair its data: {last}"
         )));
     }
-    if damaged && !cluster.members.get(id).log().contains(LOST_MESSAGE) {
+    // Another thread writes the log, so the member may answer before the line is there.
+    let has_reported = |cluster: &mut TestCluster| cluster.members.get(id).log().contains(LOST_MESSAGE);
+    if damaged && !cluster.wait_until(REFUSED_WITHIN, has_reported)? {
         return Err(RunError::Violation(format!("n{id} does not report its damaged directory")));
     }
     Ok(())
