@@ -333,6 +333,7 @@ fn readiness_reports_the_failed_check() {
     check(|status| status.leader = None, "[-]leader-known failed: no leader is known; the node is follower\n");
     check(|status| status.reachable.clear(), "[-]leader-heard failed: no link to n0\nnot ready: leader-heard\n");
     check(|status| status.role = "stopping".to_owned(), "[-]running failed: the node is stopping\n");
+    check(|status| status.role = "learner".to_owned(), "[-]running failed: the node is learner\n");
     let mut side = side(status(|_| ()));
     let verbose = "[+]running ok\n[+]leader-known ok\n[+]leader-heard ok\nok\n";
     assert_eq!(side.get("/readyz?verbose"), (200, verbose.to_owned()));

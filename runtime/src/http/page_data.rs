@@ -64,7 +64,8 @@ impl PageData<'_> {
     /// The conditions under which the member can serve clients.
     pub(super) fn checks(&self) -> [Check; 3] {
         let Status { role, leader, node, reachable, .. } = &self.report.status;
-        let runs = !matches!(role.as_str(), "opening" | "founding" | "stopping");
+        // A learner has no vote. If it were ready, a rolling restart would stop another member, and lose the quorum.
+        let runs = !matches!(role.as_str(), "opening" | "founding" | "learner" | "stopping");
         let hears = leader.is_none_or(|leader| leader == *node || reachable.contains(&leader));
         let recovers = *leader == Some(*node) && role == "recovering";
         let check = |name, holds: bool, why: String| Check { name, failed: (!holds).then_some(why) };
