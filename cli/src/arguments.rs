@@ -333,7 +333,8 @@ pub struct MemberArguments {
 pub struct Serve {
     #[command(flatten)]
     pub member: MemberArguments,
-    /// Format the data directory first if it is missing or empty. Only for members of a new cluster
+    /// Format the data directory first if it is missing or empty. Only for members of a new cluster, and not with
+    /// `replace = "auto"`
     #[arg(long)]
     pub init: bool,
     /// Join the running cluster of the member with this client address, in place of a disk that is lost. This formats

@@ -300,9 +300,8 @@ impl Member {
         notice(format_args!("n{} has stopped ({}); its log is {}", self.id, how_it_ended(status), self.log.display()));
         if status.code().is_some_and(|code| code != 0)
             && let Ok(log) = fs::read_to_string(&self.log)
-            && let Some(last) = log.lines().last()
         {
-            notice(format_args!("  {last}"));
+            notice(format_args!("  {}", member_process::last_message(&log)));
         }
         notice(format_args!("to start it again, run in another terminal:\n  {}", self.restart));
     }

@@ -32,6 +32,7 @@ mod transfer;
 mod leader;
 mod cluster;
 mod member;
+mod new_disk;
 mod recover;
 
 use arguments::{Arguments, Bench, Command, Format};

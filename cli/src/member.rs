@@ -15,7 +15,7 @@ use ios_core::{
     time::Span,
 };
 use runtime::client::ask;
-use std::{io, time::Duration};
+use std::io;
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum MemberCommand {
@@ -60,11 +60,9 @@ pub fn run(global: &Global, command: &MemberCommand) -> Result<Exit, Failure> {
 
 /// The role of a member whose disk has no vote, in its status.
 pub const LEARNER: &str = "learner";
-/// How often a new disk asks for its vote.
-const PAUSE: Duration = Duration::from_millis(500);
 
 /// The first digits of a disk's number, which are enough to tell the disks of a cluster apart.
-fn short(disk: DiskNonce) -> String {
+pub fn short(disk: DiskNonce) -> String {
     disk.to_string()[..8].to_owned()
 }
 
@@ -140,35 +138,4 @@ pub fn founding(endpoint: &str, id: NodeId, timeout: Span) -> Result<Founded, Fa
         return Err(Failure::new(Exit::NotDone, why));
     }
     voters.founded.ok_or_else(|| unreachable("its cluster has never been complete".to_owned()))
-}
-
-/// Gives the member with this client address, whose disk has just joined, the vote of its lost disk. Waits until the
-/// new one is up to date.
-pub fn replace_when_ready(global: &Global, id: NodeId, address: &str) {
-    let mut told = String::new();
-    loop {
-        pause();
-        match ask(address, &ClientRequest::Status { tag: 0 }, global.timeout) {
-            Ok(ClientResponse::Status { status, .. }) if status.role == LEARNER => {}
-            // It has not heard the others yet.
-            Ok(ClientResponse::Status { status, .. }) if status.leader.is_none() => continue,
-            Ok(_) => return,
-            Err(_) => continue,
-        }
-        match replace(global, id) {
-            Ok(Replaced { old, new, .. }) => {
-                return tracing::info!("disk {} replaces disk {}, which may be destroyed", short(new), short(old));
-            }
-            Err(failure) if failure.message == told => {}
-            Err(failure) => {
-                tracing::info!("this disk waits for its vote: {failure}");
-                told = failure.message;
-            }
-        }
-    }
-}
-
-#[expect(clippy::disallowed_methods, reason = "this thread has nothing else to do")]
-fn pause() {
-    std::thread::sleep(PAUSE);
 }

@@ -56,3 +56,9 @@ pub fn how_it_ended(status: ExitStatus) -> String {
         (None, None) => "unknown reason".to_owned(),
     }
 }
+
+/// The error with which a member has ended, without the advice below it, or else the last line of its log.
+pub fn last_message(log: &str) -> &str {
+    let error = log.lines().rfind(|line| line.starts_with("ios: "));
+    error.or(log.lines().last()).unwrap_or("nothing in its log")
+}

@@ -3,10 +3,12 @@
 use crate::{
     allocator,
     arguments::{Global, MemberArguments, Serve},
-    config::{ClusterFile, Listen},
+    config::{ClusterFile, Listen, Replace},
     connection::file,
     exit::{Exit, Failure},
-    member, nonblocking_output,
+    member,
+    new_disk::{self, NewDisk},
+    nonblocking_output,
     output::notice,
     shell_commands::{ServeCommand, find_listener, quoted},
 };
@@ -48,7 +50,7 @@ pub fn init(global: &Global, arguments: &MemberArguments) -> Result<Exit, Failur
     let data = data(arguments);
     let (config, listen) = (global.config.as_deref(), Listen::default());
     let command = ServeCommand { id: arguments.id, config, data: &data, listen: &listen, log: None };
-    server::format(&data, arguments.id, &file.configuration).map_err(|error| start_error(error, &command))?;
+    server::format(&data, arguments.id, &file.configuration).map_err(|error| start_error(error, &file, &command))?;
     notice(format_args!(
         "formatted {} for member {} of a cluster of {}",
         data.display(),
@@ -76,17 +78,22 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, Failure> {
     let data = data(&serve.member);
     let (config, log) = (global.config.as_deref(), global.log.as_deref());
     let command = ServeCommand { id, config, data: &data, listen: &listen, log };
-    let is_new = (serve.init || serve.join.is_some())
+    new_disk::check_options(serve, &file, &command)?;
+    let join = match (&serve.join, file.replace) {
+        (None, Replace::Auto) => new_disk::await_cluster(global, &config_of(&file, id, data.clone()), &command)?,
+        (given, _) => given.clone(),
+    };
+    let is_new = (serve.init || join.is_some())
         && Directory::is_blank(&data).map_err(|error| Failure::server(ServerError::Directory(error)))?;
     if is_new {
-        let formatted = match &serve.join {
+        let formatted = match &join {
             Some(running) => {
                 let founding = member::founding(running, id, global.timeout)?;
                 server::format_to_join(&data, id, &file.configuration, founding)
             }
             None => server::format(&data, id, &file.configuration),
         };
-        formatted.map_err(|error| start_error(error, &command))?;
+        formatted.map_err(|error| start_error(error, &file, &command))?;
         if serve.init && global.config.is_none() {
             warn_of_new_cluster(&file, id, &data);
         }
@@ -94,12 +101,11 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, Failure> {
     warn_if_readable(&data);
     file.options.launch = command.describe(file.options.client_addresses.get(&id)).map(Box::new);
     let server = Server::start(config_of(&file, id, data.clone()), application(&file));
-    let server = server.map_err(|error| start_error(error, &command))?;
+    let server = server.map_err(|error| start_error(error, &file, &command))?;
     stopper.set(server.stopper()).expect("there is one server");
     thread("free memory", allocator::return_free_memory)?;
-    if is_new && serve.replace {
-        let (global, address) = (global.clone(), file.member(id).expect("checked above").client.clone());
-        thread("new disk", move || member::replace_when_ready(&global, id, &address))?;
+    if let Some(disk) = NewDisk::of(global, serve, &file, &data) {
+        thread("new disk", move || disk.get_vote())?;
     }
     let ended = server.join().map_err(|_| Failure::new(Exit::Invariant, "the member panicked"))?;
     match ended.end {
@@ -109,6 +115,7 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, Failure> {
             if matches!(fault, Fault::Disk { .. }) {
                 failure.message.extend(command.text().map(|text| format!(": {text}")));
             }
+            failure.message.extend(new_disk::advice::after_fence(&fault, &file, &command));
             Err(failure)
         }
         End::Poll(error) => Err(Failure::system("wait for events", error)),
@@ -136,7 +143,7 @@ fn warn_of_new_cluster(file: &ClusterFile, id: NodeId, data: &Path) {
 }
 
 /// Adds the complete command that helps to the error of a member that does not start.
-fn start_error(error: ServerError, command: &ServeCommand<'_>) -> Failure {
+fn start_error(error: ServerError, file: &ClusterFile, command: &ServeCommand<'_>) -> Failure {
     use DirectoryError::{Blank, Formatted, Missing};
     let next = match &error {
         ServerError::Directory(Missing(_) | Blank(_)) => command.text().map(|text| format!("{text} --init")),
@@ -147,11 +154,13 @@ fn start_error(error: ServerError, command: &ServeCommand<'_>) -> Failure {
         _ => None,
     };
     let is_new = matches!(&error, ServerError::Directory(Missing(_) | Blank(_)));
+    let replacement = new_disk::advice::after_start(&error, file, command);
     let mut failure = Failure::server(error);
     if is_new && command.config.is_none() {
         failure.message += ", and without --config its cluster has one member";
     }
     failure.message.extend(next.into_iter().flat_map(|next| [": ".to_owned(), next]));
+    failure.message.extend(replacement);
     failure
 }
 

@@ -46,6 +46,13 @@ impl ServeCommand<'_> {
         Some(words.join(" ")).filter(|command| !command.contains(char::is_control))
     }
 
+    /// The command that formats the data directory for a new cluster.
+    pub fn init_text(&self) -> String {
+        let path = |path: &Path| quoted(&absolute_text(path).unwrap_or_else(|| path.display().to_string()));
+        let config = self.config.map_or(String::new(), |config| format!(" --config {}", path(config)));
+        format!("{} init --id {}{config} --data {}", quoted(&program()), self.id.0, path(self.data))
+    }
+
     /// The description of this process that is sent to other members. `client` is its address for clients.
     pub fn describe(&self, client: Option<&String>) -> Option<Launch> {
         let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();

@@ -5,6 +5,7 @@
 //! identity                  the identity slots
 //! identity.new              the same while a directory is being formatted
 //! FORGETFUL                 its node kept no journal, so the directory must not be used again
+//! JOINING                   the disk has joined a running cluster, and has not voted yet
 //! log/00000001.seg          segments of the journal
 //! snap/000000000001.snap    snapshots
 //! ```
@@ -47,6 +48,7 @@ const IDENTITY: &str = "identity";
 const LOG: &str = "log";
 const SNAPSHOTS: &str = "snap";
 const FORGETFUL: &str = "FORGETFUL";
+const JOINING: &str = "JOINING";
 /// How long to wait for a lock that another process holds. It may be about to exit, as in `kill PID && ios serve ...`.
 const LOCK_PATIENCE: Duration = Duration::from_secs(3);
 
@@ -203,6 +205,24 @@ impl Directory {
     /// written meanwhile does not count after an interruption.
     pub fn begin_format(&self) -> Result<(), DirectoryError> {
         perform(formatting::mark(&self.path))
+    }
+
+    /// Marks a directory returned by [`Directory::make`] as a disk that waits for its first vote. The mark comes before
+    /// the identity, so no crash leaves such a disk without it.
+    pub fn begin_joining(&self) -> Result<(), DirectoryError> {
+        perform([Step::Write(self.path.join(JOINING), Vec::new()), Step::Sync(self.path.clone())])
+    }
+
+    /// Whether the directory has the mark of [`Directory::begin_joining`].
+    pub fn is_joining(path: &Path) -> bool {
+        path.join(JOINING).exists()
+    }
+
+    /// Removes that mark durably. The member may be running.
+    pub fn end_joining(path: &Path) -> Result<(), DirectoryError> {
+        let mark = path.join(JOINING);
+        fs::remove_file(&mark).map_err(unusable(&mark, "remove"))?;
+        perform([Step::Sync(path.to_owned())])
     }
 
     /// Formats a directory returned by [`Directory::make`]. `content` is its identity file.
@@ -383,7 +403,7 @@ fn survey(path: &Path) -> Result<Survey, DirectoryError> {
     let was_interrupted = names.iter().any(|name| name == formatting::UNFINISHED);
     used.take_if(|file| was_interrupted && file.starts_with(SNAPSHOTS));
     // The root of a file system contains `lost+found`.
-    let ours = [LOCK, LOG, SNAPSHOTS, formatting::UNFINISHED, "lost+found"];
+    let ours = [LOCK, LOG, SNAPSHOTS, JOINING, formatting::UNFINISHED, "lost+found"];
     let stranger = names.into_iter().find(|name| !ours.contains(&name.as_str()));
     // Segments without an identity mean a damaged node, not a blank directory.
     Ok(stranger.or(used).map_or(Survey::Blank, Survey::Foreign))

@@ -266,6 +266,18 @@ fn open<S: Service + Send>(
     Ok((EventLoop::new(node, interfaces, resources), directory, waker))
 }
 
+/// Runs `work`, which has to be done before a server can start. Meanwhile the HTTP port answers that the member is
+/// alive and not ready, so that an orchestrator does not kill it.
+pub fn answer_probes_during<T: Send>(config: &ServerConfig, work: impl FnOnce() -> T + Send) -> Result<T, ServerError> {
+    let Some(http) = &config.http else { return Ok(work()) };
+    let mut poll = Poll::new().map_err(system("make a poll"))?;
+    let waker = Waker::new(poll.registry(), Source::Waker.token()).map_err(system("make a waker"))?;
+    let seed = random().map_err(system("draw a random number"))? as u64;
+    let mut web = EtcdPort::of(config, etcd::CONNECTIONS_MIN, seed, Clock::default().now());
+    listen_for_web(&mut web, listen::bind(&http.address, "HTTP")?, None, &poll)?;
+    opening::serve_meanwhile(Some(&mut web), &mut poll, &waker, work).map_err(system("start a thread"))
+}
+
 /// Binds the ports and reads the state from the data directory.
 fn open_node<S: Service>(
     config: &ServerConfig,
@@ -305,7 +317,9 @@ pub fn format_to_join(
     let other = || io::Error::other("it was founded with other members or settings; use the ios.toml of its members");
     let actions = journal::format_to_join(node, random, configuration, founded).ok_or_else(other);
     let actions = actions.map_err(system("join the cluster"))?;
-    perform(&Directory::make(data, node, genesis).map_err(ServerError::Directory)?, None, actions)
+    let directory = Directory::make(data, node, genesis).map_err(ServerError::Directory)?;
+    directory.begin_joining().map_err(ServerError::Directory)?;
+    perform(&directory, None, actions)
 }
 
 /// Formats a blank data directory with the state of a backup, for a first member of a new cluster. All of them must get

@@ -191,7 +191,7 @@ impl Member {
     }
 
     pub fn last_log_line(&self) -> String {
-        self.log().lines().last().unwrap_or("nothing in its log").to_owned()
+        member_process::last_message(&self.log()).to_owned()
     }
 
     fn whole_log(&self) -> Vec<u8> {

@@ -17,6 +17,7 @@ mod values;
 
 pub use document::{ConfigError, Origin, ResolvedSetting};
 pub use members::{Listen, Member, check_address};
+pub use values::Replace;
 
 use document::{Document, Section};
 use ios_core::{
@@ -24,6 +25,7 @@ use ios_core::{
     ids::NodeId,
     options::{self, Options},
     service::{Application, store::Store},
+    time::Span,
 };
 use members::{check_listen, client_addresses, is_wildcard, read_members};
 use runtime::{disk::Persistence, etcd::tls::TlsFiles, server::ClientLimits};
@@ -49,7 +51,17 @@ pub struct ClusterFile {
     pub max_state_bytes: Option<u64>,
     /// The files with which the port for clients of etcd speaks TLS.
     pub tls: Option<TlsFiles>,
+    /// With "auto", a member whose data directory is empty joins the running cluster and takes the vote of its old
+    /// disk; `--init` is refused. This is off by default, because a wrong path or a disk that is not mounted looks like
+    /// a lost disk, and the real one would lose its vote for good.
+    pub replace: Replace,
+    /// With `replace = "auto"`, a new disk takes the vote after it has observed for this long that a quorum of the
+    /// other members does not hear the old one.
+    pub replace_after: Span,
 }
+
+/// Long enough for a machine to restart, or for a volume to be attached again.
+const REPLACE_AFTER: Span = Span::secs(600);
 
 /// Default port of the first member for the other members; the next member has the next port.
 pub const PEER_PORT: u16 = 8090;
@@ -86,12 +98,16 @@ impl ClusterFile {
         Self::parse("built-in", &single_member_file()).expect("the default is valid")
     }
 
-    /// Validates a file, and returns its text without the members, and the number of members.
+    /// Validates a file, and returns its text without the members, and the number of members. `replace` is left out
+    /// too, because the text is for a new cluster whose members start with `--init`.
     pub fn without_members(path: &Path) -> Result<(String, usize), ConfigError> {
         let (name, text) = (path.display().to_string(), read_file(path)?);
         let members = Self::parse(&name, &text)?.members.len();
         let mut tables: toml::Table = text.parse().expect("it was read just now");
         tables.remove("member");
+        if let Some(toml::Value::Table(node)) = tables.get_mut("node") {
+            node.remove("replace");
+        }
         Ok((tables.to_string(), members))
     }
 
@@ -124,7 +140,9 @@ impl ClusterFile {
         let mut persistence = Persistence::default();
         let mut max_state_bytes = StateMax(None);
         let mut tls = None;
-        let limits = read_node(&document, root.section("node")?, &mut options, &mut max_state_bytes, &mut tls)?;
+        let mut node = root.section("node")?;
+        let (replace, replace_after) = read_replacement(&mut node)?;
+        let limits = read_node(&document, node, &mut options, &mut max_state_bytes, &mut tls)?;
         read_timing(root.section("timing")?, &mut options)?;
         read_journal(root.section("journal")?, &mut options, &mut persistence)?;
         read_unsafe(root.section("unsafe")?, &mut options, &mut persistence)?;
@@ -149,7 +167,18 @@ impl ClusterFile {
             .map_err(|error| document.error_about(&[error.name, "lease"], error.to_string()))?;
         let settings = document.settings();
         let max_state_bytes = max_state_bytes.0;
-        let file = Self { members, configuration, options, application, persistence, limits, max_state_bytes, tls };
+        let file = Self {
+            members,
+            configuration,
+            options,
+            application,
+            persistence,
+            limits,
+            max_state_bytes,
+            tls,
+            replace,
+            replace_after,
+        };
         Ok((file, settings))
     }
 
@@ -270,6 +299,13 @@ fn read_node(
     section.set("level", &mut options.level)?;
     section.finish()?;
     Ok(ClientLimits { connections: connections.0, memory: memory.0, idle })
+}
+
+fn read_replacement(section: &mut Section<'_>) -> Result<(Replace, Span), ConfigError> {
+    let (mut replace, mut after) = (Replace::Manual, REPLACE_AFTER);
+    section.set("replace", &mut replace)?;
+    section.set("replace_after", &mut after)?;
+    Ok((replace, after))
 }
 
 /// Reads the files for TLS. A certificate and its key belong together.

@@ -390,3 +390,11 @@ fn thrifty_is_a_mode_or_a_boolean() {
     expect![[r#"thrifty in [node] must be "auto", "on" or "off": "sometimes" is neither on, off nor auto"#]]
         .assert_eq(&read("\"sometimes\"").unwrap_err());
 }
+
+#[test]
+fn a_local_cluster_does_not_inherit_automatic_replacement() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, format!("[node]\nreplace = \"auto\"\nmax_batch = 7\n{}", single_member_file())).unwrap();
+    let (settings, _) = ClusterFile::without_members(file.path()).unwrap();
+    assert_eq!(settings, "[node]\nmax_batch = 7\n");
+}

@@ -180,6 +180,26 @@ impl TomlValue for Seal {
     }
 }
 
+/// The setting `replace`: who decides that an empty data directory takes the place of a lost disk.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Replace {
+    Manual,
+    Auto,
+}
+
+impl TomlValue for Replace {
+    const EXPECTED: &'static str = "\"manual\" or \"auto\"";
+    fn read(value: &DeValue<'_>) -> Result<Self, String> {
+        one_of(value, &[("manual", Replace::Manual), ("auto", Replace::Auto)])
+    }
+    fn write(&self) -> Option<String> {
+        quoted(match self {
+            Replace::Manual => "manual",
+            Replace::Auto => "auto",
+        })
+    }
+}
+
 /// The setting `lease`; `None` is written as `"off"`.
 pub struct LeaseSetting(pub Option<Lease>);
 

@@ -1,10 +1,11 @@
 //! A member that has lost its disk comes back with an empty one, which gets the vote of the old one.
 
-use crate::fixture::{Cluster, eventually};
-use std::fs;
+use crate::fixture::{Cluster, IOS, eventually, shell};
+use runtime::directory::Directory;
+use std::{fs, time::Duration};
 
 /// Stops a follower and deletes its data. Returns it and the leader.
-fn lose_follower(cluster: &mut Cluster) -> (u8, u8) {
+pub fn lose_follower(cluster: &mut Cluster) -> (u8, u8) {
     let leader = cluster.leader();
     let lost = (leader + 1) % 3;
     cluster.kill(lost);
@@ -12,12 +13,12 @@ fn lose_follower(cluster: &mut Cluster) -> (u8, u8) {
     (lost, leader)
 }
 
-fn disks(cluster: &Cluster, role: &str) -> usize {
+pub fn disks(cluster: &Cluster, role: &str) -> usize {
     cluster.ios(&["member", "ls"]).lines().filter(|line| line.ends_with(role)).count()
 }
 
 /// The cluster still commits without the member that is neither `lost` nor `leader`, so these two vote.
-fn commits_with(cluster: &mut Cluster, lost: u8, leader: u8) {
+pub fn commits_with(cluster: &mut Cluster, lost: u8, leader: u8) {
     cluster.kill(3 - lost - leader);
     cluster.ios(&["put", "a", "2"]);
     cluster.kill(lost);
@@ -34,6 +35,60 @@ fn one_command_replaces_a_lost_disk() {
     eventually("the new disk votes", || cluster.log(lost).contains("which may be destroyed"));
     assert_eq!((disks(&cluster, "voter"), disks(&cluster, "learner")), (3, 0));
     commits_with(&mut cluster, lost, leader);
+}
+
+#[test]
+fn a_replacement_continues_after_a_restart() {
+    let mut cluster = Cluster::start(3, "");
+    cluster.ios(&["put", "a", "1"]);
+    let (lost, _) = lose_follower(&mut cluster);
+    cluster.start_new_disk(lost, &[]);
+    eventually("the new disk waits for its vote", || disks(&cluster, "learner") == 1);
+    cluster.kill(lost);
+    cluster.start_new_disk(lost, &["--replace"]);
+    eventually("the new disk votes", || cluster.log(lost).contains("which may be destroyed"));
+    // With its mark, the disk would take the vote back after it was replaced itself.
+    eventually("it is no longer marked as new", || !Directory::is_joining(&cluster.data(lost)));
+}
+
+#[test]
+fn a_disk_that_was_replaced_does_not_ask_for_its_vote() {
+    let mut cluster = Cluster::start(3, "");
+    cluster.ios(&["put", "a", "1"]);
+    let (id, old) = ((cluster.leader() + 1) % 3, cluster.root.path().join("old"));
+    cluster.kill(id);
+    fs::rename(cluster.data(id), &old).unwrap();
+    cluster.start_new_disk(id, &["--replace"]);
+    eventually("the new disk votes", || cluster.log(id).contains("which may be destroyed"));
+    cluster.kill(id);
+    fs::remove_dir_all(cluster.data(id)).unwrap();
+    fs::rename(&old, cluster.data(id)).unwrap();
+    cluster.start_new_disk(id, &["--replace"]);
+    eventually("the old disk follows", || cluster.status(id).is_some_and(|status| status.role == "learner"));
+    // Several times as long as a new disk needs.
+    std::thread::sleep(Duration::from_secs(3));
+    assert_eq!(cluster.log(id).matches("which may be destroyed").count(), 1);
+}
+
+#[test]
+fn errors_about_lost_data_end_with_the_command_that_replaces_the_disk() {
+    let mut cluster = Cluster::start(3, "");
+    cluster.ios(&["put", "a", "1"]);
+    let (lost, _) = lose_follower(&mut cluster);
+    let advice = |options: &[&str]| {
+        let mut serve = cluster.command(&[&["serve", "--id", &lost.to_string()], options].concat());
+        let said = String::from_utf8(serve.arg("--data").arg(cluster.data(lost)).output().unwrap().stderr).unwrap();
+        let command = said.split_once("can take its place:\n").unwrap_or_else(|| panic!("{said}")).1.trim();
+        assert!(command.ends_with(" --replace"), "{said}");
+        command.to_owned()
+    };
+    assert!(advice(&[]).starts_with(IOS));
+    assert!(advice(&["--init"]).starts_with("mv "), "the others refuse a newly formatted directory");
+    fs::write(cluster.data(lost).join("identity"), "damaged").unwrap();
+    assert!(advice(&[]).starts_with("mv "));
+    fs::remove_file(cluster.data(lost).join("identity")).unwrap();
+    let _replacement = shell(&advice(&[]));
+    eventually("the new disk votes", || cluster.status(lost).is_some_and(|status| status.role == "follower"));
 }
 
 #[test]

@@ -13,6 +13,7 @@ mod client_limits;
 mod cluster_settings;
 mod levels;
 mod lost_disks;
+mod automatic_replacement;
 mod deploy;
 mod dev;
 mod unwritable_disks;

@@ -54,7 +54,7 @@ impl ProcessCluster {
         for (child, log) in &mut self.children {
             if let Ok(Some(status)) = child.try_wait() {
                 let output = fs::read_to_string(log).unwrap_or_default();
-                let last = output.lines().last().unwrap_or("its log is empty");
+                let last = member_process::last_message(&output);
                 let how = member_process::how_it_ended(status);
                 return Err(Failure::new(Exit::Error, format!("a member has ended ({how}): {last}")));
             }

@@ -1,0 +1,73 @@
+//! The complete command that replaces a disk, for the errors of `ios serve`. The core reports what is wrong, but knows
+//! neither paths nor addresses.
+
+use crate::{
+    config::ClusterFile,
+    shell_commands::{ServeCommand, absolute_text, quoted},
+};
+use ios_core::{OpenError, interface::Fault, journal::JournalError, message::LinkRefusal, time::Span};
+use runtime::{client::ask_status, directory::DirectoryError, server::ServerError};
+
+/// Longest wait for each other member, to find one that runs.
+const ASK_WITHIN: Span = Span::millis(250);
+
+/// What is left of a member's data.
+#[derive(Clone, Copy)]
+enum Remains {
+    Nothing,
+    /// Files with which the member cannot vote. They are moved aside, because they may be needed to find the cause.
+    Files,
+}
+
+/// Lines to append to the error of a member that does not start, if a new disk would help.
+pub fn after_start(error: &ServerError, file: &ClusterFile, command: &ServeCommand<'_>) -> Option<String> {
+    let remains = match error {
+        ServerError::Directory(DirectoryError::Missing(_) | DirectoryError::Blank(_)) => Remains::Nothing,
+        ServerError::Directory(DirectoryError::Foreign { found, .. }) if is_ours(found) => Remains::Files,
+        ServerError::Open { error, .. } if is_beyond_repair(error) => Remains::Files,
+        _ => return None,
+    };
+    replacement(remains, file, command)
+}
+
+/// Whether the other members cannot repair a directory with this error.
+fn is_beyond_repair(error: &OpenError) -> bool {
+    use JournalError::{ForeignSegment, Identity, IdentityMissing, IdentityUnreadable, Retired};
+    match error {
+        OpenError::Journal(error) => {
+            matches!(error, ForeignSegment { .. } | Identity(_) | IdentityMissing | IdentityUnreadable { .. } | Retired)
+        }
+        OpenError::Diverged(_) | OpenError::Apart(_) | OpenError::Promise(_) | OpenError::Configuration => true,
+        _ => false,
+    }
+}
+
+/// Whether a file in a directory without an identity is what a member has left.
+fn is_ours(found: &str) -> bool {
+    found.starts_with("log/") || found.starts_with("snap/")
+}
+
+/// The same for a member that had to stop.
+pub fn after_fence(fault: &Fault, file: &ClusterFile, command: &ServeCommand<'_>) -> Option<String> {
+    match fault {
+        Fault::Refused { why: LinkRefusal::Disk | LinkRefusal::Incarnation | LinkRefusal::Taken(_), .. }
+        | Fault::Disk { .. }
+        | Fault::Divergence { .. }
+        | Fault::State { .. } => replacement(Remains::Files, file, command),
+        Fault::Refused { .. } => None,
+    }
+}
+
+/// `None` if there is no other member to join, or if a path cannot be printed.
+fn replacement(remains: Remains, file: &ClusterFile, command: &ServeCommand<'_>) -> Option<String> {
+    let mut others = file.members.iter().filter(|member| member.id != command.id).map(|member| &member.client);
+    let running = others.clone().find(|address| ask_status(address.as_str(), ASK_WITHIN).is_ok());
+    let join = format!("{} --join {} --replace", command.text()?, quoted(running.or(others.next())?));
+    let data = absolute_text(command.data)?;
+    let data = data.trim_end_matches('/');
+    let line = match remains {
+        Remains::Nothing => join,
+        Remains::Files => format!("mv {} {} && {join}", quoted(data), quoted(&format!("{data}.lost"))),
+    };
+    Some(format!("\nIf the data of this member is lost for good, an empty directory can take its place:\n  {line}"))
+}

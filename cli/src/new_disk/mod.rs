@@ -1,0 +1,181 @@
+//! A member with an empty data directory takes the place of its lost disk: it joins the cluster, catches up, and asks
+//! for the vote. `ios serve --join HOST:PORT --replace` does that at once, `replace = "auto"` after a long silence.
+//!
+//! The directory is marked from before it joins until it votes. So a restart continues the replacement. A disk that has
+//! lost its vote is a learner too, but has no mark, and so it never takes the vote back.
+//!
+//! Safety does not depend on the silence: the leader changes the voters by the log, as for `ios member replace`. The
+//! wait gives the old disk time to come back before it is useless.
+
+pub mod advice;
+mod silence;
+
+use crate::{
+    arguments::{Global, Serve},
+    cluster::in_force,
+    config::{ClusterFile, Replace},
+    exit::{Exit, Failure},
+    member::{self, LEARNER, Replaced, short},
+    members::{ask_all, leader, statuses},
+    shell_commands::ServeCommand,
+};
+use ios_core::{configuration::Configuration, ids::NodeId, message::Status, time::Span};
+use runtime::{
+    client::ask_status,
+    clock::Clock,
+    directory::Directory,
+    server::{self, ServerConfig, ServerError},
+};
+use silence::{Observation, Silence};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+/// Time between two questions to the members.
+const PAUSE: Span = Span::millis(500);
+
+/// Refuses `--init` with `replace = "auto"`, whether or not the directory is empty now.
+pub fn check_options(serve: &Serve, file: &ClusterFile, command: &ServeCommand<'_>) -> Result<(), Failure> {
+    if !serve.init || file.replace != Replace::Auto {
+        return Ok(());
+    }
+    let why = format!(
+        "--init cannot be used with replace = \"auto\": an empty data directory would mean both a new cluster and a \
+         lost disk. Remove --init. To found a new cluster, run this once: {}",
+        command.init_text()
+    );
+    Err(Failure::new(Exit::Usage, why))
+}
+
+/// For `replace = "auto"`: waits while the data directory is empty and there is no cluster to join. Returns the client
+/// address of the leader, or `None` once the directory has data, as after `ios init` or `ios restore`.
+pub fn await_cluster(
+    global: &Global,
+    config: &ServerConfig,
+    command: &ServeCommand<'_>,
+) -> Result<Option<String>, Failure> {
+    let is_blank = || Directory::is_blank(&config.data).map_err(|error| Failure::server(ServerError::Directory(error)));
+    let wait = || {
+        let mut progress = Progress::default();
+        while is_blank()? {
+            let members = ask_all(global)?;
+            if statuses(&members).any(|status| status.reachable.contains(&command.id)) {
+                progress.tell(format!("this member waits, because {} still runs with another directory", command.id));
+            } else if let Some(leader) = leader(&members) {
+                // For one heartbeat after the old disk has left, the others refuse a new one.
+                pause(config.options.heartbeat);
+                return Ok(Some(leader.endpoint.clone()));
+            } else {
+                progress.tell(format!(
+                    "this member waits: its data directory is empty, and no other member leads a cluster that it could \
+                     join. If the disks of a quorum are lost, see `ios recover --help` and `ios restore --help`. Only \
+                     to found a new cluster, run: {}",
+                    command.init_text()
+                ));
+            }
+            pause(PAUSE);
+        }
+        Ok(None)
+    };
+    if is_blank()? { server::answer_probes_during(config, wait).map_err(Failure::server)? } else { Ok(None) }
+}
+
+/// A disk that has joined and has not voted yet.
+pub struct NewDisk {
+    global: Global,
+    id: NodeId,
+    /// The address at which this process listens for clients.
+    address: String,
+    data: PathBuf,
+    wait: Wait,
+}
+
+/// What a new disk waits for before it gets the vote.
+enum Wait {
+    /// `ios member replace`.
+    Operator,
+    /// It only has to catch up.
+    Log,
+    /// The old disk must be silent for this long.
+    Silence(Span),
+}
+
+impl NewDisk {
+    /// `None` if the directory has founded its cluster, or has had its vote.
+    pub fn of(global: &Global, serve: &Serve, file: &ClusterFile, data: &Path) -> Option<Self> {
+        let id = serve.member.id;
+        let wait = match file.replace {
+            _ if serve.replace => Wait::Log,
+            Replace::Auto => Wait::Silence(file.replace_after),
+            Replace::Manual => Wait::Operator,
+        };
+        let address = file.member(id).expect("checked by the caller").listens_for_clients().clone();
+        Directory::is_joining(data).then(|| Self { global: global.clone(), id, address, data: data.to_owned(), wait })
+    }
+
+    /// Returns when this disk votes.
+    pub fn get_vote(self) {
+        let (mut clock, mut silence, mut progress) = (Clock::default(), Silence::default(), Progress::default());
+        loop {
+            pause(PAUSE);
+            // A member that is busy or stops does not answer. The next turn asks again.
+            let Ok(own) = ask_status(self.address.as_str(), self.global.timeout) else { continue };
+            match own.role.as_str() {
+                "opening" | "founding" | "stopping" => continue,
+                LEARNER => {}
+                _ => break,
+            }
+            let asked = match self.wait {
+                Wait::Operator => continue,
+                Wait::Log => self.ask_for_vote(),
+                Wait::Silence(least) => {
+                    let waited = self.observe(&own).and_then(|seen| silence.check(seen, clock.now(), least));
+                    waited.and_then(|()| self.ask_for_vote())
+                }
+            };
+            if let Err(why) = asked {
+                progress.tell(format!("this disk waits for its vote: {why}"));
+            }
+        }
+        if let Err(error) = Directory::end_joining(&self.data) {
+            tracing::warn!("this disk votes, but is still marked as a new one: {error}");
+        }
+    }
+
+    fn ask_for_vote(&self) -> Result<(), String> {
+        let Replaced { old, new, .. } = member::replace(&self.global, self.id).map_err(|failure| failure.message)?;
+        tracing::info!("disk {} replaces disk {}, which may be destroyed", short(new), short(old));
+        Ok(())
+    }
+
+    /// Asks the other members whether the old disk is connected to them.
+    fn observe(&self, own: &Status) -> Result<Observation, String> {
+        let members = ask_all(&self.global).map_err(|failure| failure.message)?;
+        let mut answering = self.global.clone();
+        answering.endpoints = vec![self.address.clone()];
+        let draft = in_force(&answering).map_err(|failure| failure.message)?.draft;
+        let configuration = Configuration::new(draft).map_err(|error| error.to_string())?;
+        Ok(Observation::of(own, statuses(&members), configuration.quorums()))
+    }
+}
+
+/// Logs the reason for a wait whenever it changes.
+#[derive(Default)]
+struct Progress {
+    told: String,
+}
+
+impl Progress {
+    fn tell(&mut self, reason: String) {
+        if reason != self.told {
+            tracing::info!("{reason}");
+            self.told = reason;
+        }
+    }
+}
+
+#[expect(clippy::disallowed_methods, reason = "this thread has nothing else to do")]
+fn pause(length: Span) {
+    std::thread::sleep(Duration::from_nanos(length.0));
+}

@@ -1,0 +1,115 @@
+//! `replace = "auto"`: a member with an empty directory takes the place of its lost disk by itself, and never founds a
+//! cluster.
+
+use crate::{
+    fixture::{Cluster, IOS, eventually, own_address, shell},
+    http::get,
+    lost_disks::{commits_with, disks, lose_follower},
+};
+use std::{
+    fs,
+    time::{Duration, Instant},
+};
+
+const AUTO: &str = "[node]\nreplace = \"auto\"\n";
+const SOON: &str = "export IOS_NODE_REPLACE_AFTER=2s";
+
+fn await_log(cluster: &Cluster, id: u8, words: &str) {
+    eventually(&format!("n{id} logs \"{words}\""), || cluster.log(id).contains(words));
+}
+
+#[test]
+fn an_empty_directory_takes_the_vote_after_the_silence() {
+    let mut cluster = Cluster::start(3, &format!("{AUTO}replace_after = \"3s\"\n"));
+    cluster.ios(&["put", "a", "1"]);
+    let (lost, leader) = lose_follower(&mut cluster);
+    let begun = Instant::now();
+    cluster.start_member(lost);
+    await_log(&cluster, lost, "which may be destroyed");
+    assert!(begun.elapsed() >= Duration::from_secs(3));
+    eventually("it is ready", || get(cluster.http_address(lost), "/readyz").0 == 200);
+    commits_with(&mut cluster, lost, leader);
+}
+
+#[test]
+fn a_disk_that_comes_back_within_ten_minutes_keeps_its_vote() {
+    let mut cluster = Cluster::start(3, AUTO);
+    cluster.ios(&["put", "a", "1"]);
+    let (before, leader) = (cluster.ios(&["member", "ls"]), cluster.leader());
+    let away = (leader + 1) % 3;
+    let unmounted = cluster.root.path().join("unmounted");
+    cluster.kill(away);
+    fs::rename(cluster.data(away), &unmounted).unwrap();
+    cluster.start_member(away);
+    await_log(&cluster, away, "the old disk must stay silent for 600s");
+    assert_eq!(get(cluster.http_address(away), "/readyz").0, 503);
+    cluster.kill(away);
+    fs::remove_dir_all(cluster.data(away)).unwrap();
+    fs::rename(&unmounted, cluster.data(away)).unwrap();
+    cluster.start_member(away);
+    eventually("the old disk is back", || cluster.ios(&["member", "ls"]) == before);
+    commits_with(&mut cluster, away, leader);
+}
+
+#[test]
+fn a_restart_continues_the_replacement_but_only_with_a_quorum_of_witnesses() {
+    let mut cluster = Cluster::start(3, AUTO);
+    cluster.ios(&["put", "a", "1"]);
+    let (lost, leader) = lose_follower(&mut cluster);
+    let third = 3 - lost - leader;
+    cluster.start_member(lost);
+    await_log(&cluster, lost, "the old disk must stay silent");
+    cluster.kill(lost);
+    cluster.kill(third);
+    cluster.start_member_after(lost, SOON);
+    await_log(&cluster, lost, "no quorum of the other members answers");
+    let begun = Instant::now();
+    cluster.start_member(third);
+    await_log(&cluster, lost, "which may be destroyed");
+    assert!(begun.elapsed() >= Duration::from_secs(2));
+    assert_eq!((disks(&cluster, "voter"), disks(&cluster, "learner")), (3, 0));
+}
+
+#[test]
+fn an_empty_directory_waits_while_the_old_one_is_in_use() {
+    let cluster = Cluster::start(3, AUTO);
+    cluster.ios(&["health"]);
+    let (data, log) = (cluster.root.path().join("second"), cluster.root.path().join("second.log"));
+    let (config, http) = (cluster.config(), own_address());
+    let (config, shown) = (config.display(), data.display());
+    let _second =
+        shell(&format!("{IOS} serve --id 2 --config {config} --data {shown} --http {http}:7300 2> {}", log.display()));
+    eventually("it waits", || fs::read_to_string(&log).is_ok_and(|log| log.contains("n2 still runs")));
+    assert!(!data.exists());
+}
+
+#[test]
+fn members_without_any_data_wait_until_each_is_formatted() {
+    let mut cluster = Cluster::prepare(3, AUTO);
+    for id in 0..3 {
+        fs::remove_dir_all(cluster.data(id)).unwrap();
+        cluster.start_member(id);
+    }
+    (0..3).for_each(|id| await_log(&cluster, id, "Only to found a new cluster"));
+    for id in 0..3 {
+        let http = cluster.http_address(id);
+        assert_eq!((get(http, "/livez").0, get(http, "/readyz").0), (200, 503));
+        assert!(!cluster.data(id).exists());
+        let log = cluster.log(id);
+        let init = log.split_once("Only to found a new cluster, run: ").unwrap().1.split('"').next().unwrap();
+        assert!(shell(init).wait_for_success(), "{init}");
+    }
+    cluster.ios(&["put", "a", "1"]);
+}
+
+#[test]
+fn init_is_refused() {
+    let cluster = Cluster::prepare(3, AUTO);
+    for data in [cluster.root.path().join("empty"), cluster.data(0)] {
+        let refused = cluster.command(&["serve", "--init"]).arg("--data").arg(&data).output().unwrap();
+        let why = String::from_utf8_lossy(&refused.stderr).into_owned();
+        assert!(refused.status.code() == Some(2) && why.contains("--init cannot be used with replace"), "{why}");
+        assert!(why.contains(&format!(" init --id 0 --config {}", cluster.config().display())), "{why}");
+    }
+    assert!(!cluster.root.path().join("empty").exists());
+}
