@@ -14,7 +14,7 @@ use crate::{
     output::format_span,
     shell_commands::{find_listener, quoted},
 };
-use advice::{Advice, replace, restart, start};
+use advice::{Advice, replace, replace_in_words, restart, running, start};
 use ios_core::{
     ids::NodeId,
     message::{Filled, Host, Report, Status, Storage},
@@ -194,8 +194,11 @@ fn silent(member: &Member, error: &str, all: &[Member]) -> Problem {
         return (what, next);
     }
     let mut next = start(member);
-    if let Some(started) = member.start.as_ref().filter(|start| start.launch.start.starts_with("systemctl ")) {
-        // A service formats an empty directory, which the others refuse if the member has served before.
+    if member.node.is_some() && member.start.as_ref().is_none_or(|start| !start.is_here) {
+        // Its data directory cannot be seen from here.
+        next.text += &format!(" ({})", replace_in_words(member, all));
+    } else if let Some(started) = member.start.as_ref().filter(|start| start.launch.start.starts_with("systemctl ")) {
+        // A service with `--init` formats an empty directory, which the others refuse if the member has served before.
         let (stop, data) = (&started.launch.stop, &started.launch.data);
         next.text +=
             &format!(" (if its log says that its data is refused: run `{stop}`, delete {data}, and ask again)");
@@ -247,8 +250,11 @@ fn not_founded(subject: &Subject<'_>) -> Option<Problem> {
 }
 
 fn without_vote(subject: &Subject<'_>) -> Option<Problem> {
-    let id = subject.status.node.0;
-    let next = format!("once it is up to date, give it the vote of the lost disk: `ios member replace {id}`");
+    let (id, running) = (subject.status.node.0, running(subject.member, subject.all));
+    let next = format!(
+        "with `--replace` or `replace = \"auto\"` it takes the vote of the lost disk by itself, and its log says when; \
+         to give it the vote now: `ios member replace {id} --endpoints {running}`"
+    );
     (subject.status.role == LEARNER).then(|| ("its disk is new and has no vote yet".to_owned(), next.into()))
 }
 
@@ -280,7 +286,11 @@ fn deposed(subject: &Subject<'_>) -> Option<Problem> {
 
 fn repairing(subject: &Subject<'_>) -> Option<Problem> {
     let repairs = subject.status.log_incomplete || subject.status.unknown > 0;
-    let next = "wait until the repair is complete; if it happens again, replace the disk";
+    let next = format!(
+        "wait until the repair is complete; if it happens again, stop the member and move its directory to another \
+         disk; {}",
+        replace_in_words(subject.member, subject.all)
+    );
     repairs.then(|| ("its disk lost records, which are being repaired from other members".to_owned(), next.into()))
 }
 
@@ -294,10 +304,12 @@ fn behind(subject: &Subject<'_>) -> Option<Problem> {
 }
 
 fn cut_off(subject: &Subject<'_>) -> Option<Problem> {
-    // These members have findings of their own: no answer, no writes, or another cluster at their address.
+    // These members have findings of their own: no answer, no writes, no vote, or another cluster at their address.
     let is_gone = |other: &Member| {
         other.answer.as_ref().map_or(true, |report| {
-            report.status.cluster != subject.status.cluster || report.host.storage != Storage::Writable
+            report.status.cluster != subject.status.cluster
+                || report.host.storage != Storage::Writable
+                || report.status.role == LEARNER
         })
     };
     let mut missing = subject.missing();

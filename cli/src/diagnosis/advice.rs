@@ -52,9 +52,7 @@ pub fn restart(member: &Member) -> Advice {
 /// Advice to run a member whose data is lost with an empty directory, which joins the cluster of the members that
 /// answer.
 pub fn replace(member: &Member, all: &[Member]) -> Advice {
-    let running = all.iter().filter(|other| other.endpoint != member.endpoint).find(|other| other.answer.is_ok());
-    let running = running.map_or("HOST:PORT".to_owned(), |running| quoted(&running.endpoint));
-    let join = format!("--join {running} --replace");
+    let join = format!("--join {} --replace", running(member, all));
     let text = format!("if its data is lost, let an empty directory take its place{}", member.on_machine());
     match (&member.start, member.node) {
         (Some(start), _) if start.launch.start.contains(" serve ") => {
@@ -70,6 +68,23 @@ pub fn replace(member: &Member, all: &[Member]) -> Advice {
             let text = format!("{text}; stop it later, run `{own}`, and start the service again");
             Advice { text, commands: vec![command] }
         }
-        _ => format!("{text}: `ios serve --id ID --config FILE --data DIRECTORY {join}`").into(),
+        (_, node) => {
+            let id = node.map_or("ID".to_owned(), |node| node.0.to_string());
+            format!("{text}: `ios serve --id {id} --config FILE --data DIRECTORY {join}`").into()
+        }
     }
+}
+
+/// [`replace`] as a clause with the command in it, for a finding whose own commands are for a likelier cause.
+pub fn replace_in_words(member: &Member, all: &[Member]) -> String {
+    let Advice { text, commands } = replace(member, all);
+    // The finding names the machine already.
+    let text = text.replacen(&member.on_machine(), "", 1);
+    commands.iter().fold(text, |text, command| format!("{text}: `{command}`"))
+}
+
+/// The client address of another member that answers, as a word for a shell.
+pub fn running(member: &Member, all: &[Member]) -> String {
+    let running = all.iter().filter(|other| other.endpoint != member.endpoint).find(|other| other.answer.is_ok());
+    running.map_or("HOST:PORT".to_owned(), |running| quoted(&running.endpoint))
 }

@@ -42,14 +42,23 @@ fn every_present_problem_comes_with_advice() {
     check(true, "no link to n0: start the stopped members", |report| {
         (report.status.leader, report.status.reachable) = (None, vec![NodeId(1)]);
     });
-    check(true, "`ios member replace 1`", |report| report.status.role = "learner".to_owned());
+    check(true, "`ios member replace 1 --endpoints 127.0.0.1:8080`", |report| {
+        report.status.role = "learner".to_owned()
+    });
     check(true, "lost records", |report| report.status.log_incomplete = true);
-    check(true, "lost records", |report| report.status.unknown = 1);
+    check(true, "--data /d/n1 --join 127.0.0.1:8080 --replace`", |report| report.status.unknown = 1);
     check(true, "it has no link to n0", |report| report.status.reachable = vec![NodeId(1)]);
     check(true, "900 of at most 1000 requests", |report| report.queued = Filled { used: 900, limit: 1000 });
     check(true, "it is in view 0.n1, while n0 leads view 1.n0", |report| {
         (report.status.view, report.status.leader) = (View { round: 0, node: NodeId(1) }, Some(NodeId(1)));
     });
+}
+
+#[test]
+fn a_disk_without_a_vote_is_not_taken_for_a_broken_network() {
+    let alone = |report: &mut Report| report.status.reachable = vec![NodeId(0)];
+    let said = said(&[member(0, alone), member(1, |report| report.status.role = LEARNER.to_owned())]);
+    assert!(matches!(&said[..], [(true, one)] if one.contains("has no vote yet")), "{said:?}");
 }
 
 #[test]
@@ -116,9 +125,11 @@ fn a_member_that_is_down_is_started_as_it_was() {
     let command = "ios serve --id 1 --config /c/ios.toml --data /d/n1";
     assert_eq!(said(|_| ()), format!("it does not answer (refused): start it again: {command}"));
     let elsewhere = said(|member| member.start.as_mut().unwrap().is_here = false);
-    assert!(elsewhere.ends_with(&format!("start it again on its machine, here: {command}")), "{elsewhere}");
+    assert!(elsewhere.contains("start it again on its machine, here (if its data is lost, "), "{elsewhere}");
+    assert!(elsewhere.ends_with(&format!("`{command} --join 127.0.0.1:8080 --replace`): {command}")), "{elsewhere}");
     let unknown = said(|member| member.start = None);
     assert!(unknown.contains("`ios serve --id 1 --config FILE --data DIRECTORY`"), "{unknown}");
+    assert!(unknown.contains("--id 1 --config FILE --data DIRECTORY --join 127.0.0.1:8080 --replace`"), "{unknown}");
     let blank = said(|member| member.start.as_mut().unwrap().is_blank = true);
     assert!(blank.contains("/d/n1 is missing or empty: if the directory was moved"), "{blank}");
     assert!(blank.ends_with(&format!("{command} --join 127.0.0.1:8080 --replace")), "{blank}");
