@@ -1,7 +1,13 @@
 # Three members on one machine, each with a volume of its own. Needs Compose 2.
 #   docker compose -f deploy/docker-compose.yml up -d --build
+# The members wait until their volumes are formatted. Do that once, and only for a NEW cluster:
+#   for id in 0 1 2; do
+#     docker compose -f deploy/docker-compose.yml exec ios-$id ios init --id $id --data /var/lib/ios/data
+#   done
+# Then:
 #   docker compose -f deploy/docker-compose.yml exec ios-0 ios status
 #   docker compose -f deploy/docker-compose.yml exec ios-0 ios repl
+# A member that has lost its volume comes back by itself after ten minutes; `deploy/lose-a-volume` shows that.
 name: ios
 x-member: &member
   image: ios
@@ -14,7 +20,7 @@ x-member: &member
     IOS_CONFIG: /etc/ios/ios.toml
     # On all addresses of the container, so that its own probe comes by loopback.
     IOS_HTTP: 0.0.0.0:12345
-  # Healthy once it follows a leader. The image has no curl, but bash.
+  # Healthy once it has a vote and follows a leader. The image has no curl, but bash.
   healthcheck:
     test: ["CMD", "bash", "-c", "exec 3<>/dev/tcp/127.0.0.1/12345; printf 'GET /readyz HTTP/1.0\\r\\n\\r\\n' >&3; grep -q ' 200 ' <&3"]
     interval: 5s
@@ -27,15 +33,15 @@ x-member: &member
 services:
   ios-0:
     <<: *member
-    command: ["serve", "--init", "--id", "0", "--data", "/var/lib/ios/data"]
+    command: ["serve", "--id", "0", "--data", "/var/lib/ios/data"]
     volumes: ["ios-0:/var/lib/ios"]
   ios-1:
     <<: *member
-    command: ["serve", "--init", "--id", "1", "--data", "/var/lib/ios/data"]
+    command: ["serve", "--id", "1", "--data", "/var/lib/ios/data"]
     volumes: ["ios-1:/var/lib/ios"]
   ios-2:
     <<: *member
-    command: ["serve", "--init", "--id", "2", "--data", "/var/lib/ios/data"]
+    command: ["serve", "--id", "2", "--data", "/var/lib/ios/data"]
     volumes: ["ios-2:/var/lib/ios"]
 
 configs:

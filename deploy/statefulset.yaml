@@ -1,7 +1,11 @@
 # Three members in Kubernetes. A pod that moves keeps its name and its volume, and that is all a member needs to keep: its
-# name is looked up again whenever it is connected to. A volume that was lost must not come back empty under the same
-# name: the others refuse such a member and say so.
+# name is looked up again whenever it is connected to. A pod whose volume is lost comes back by itself after ten
+# minutes: see "Automatic replacement" in docs/operations.md.
 #   kubectl apply -f deploy/statefulset.yaml
+# The pods run, and wait until their volumes are formatted. Do that once, and only for a NEW cluster:
+#   for id in 0 1 2; do
+#     kubectl exec ios-$id -- ios init --id $id --config /etc/ios/ios.toml --data /var/lib/ios/data
+#   done
 #   kubectl exec -it ios-0 -- ios --config /etc/ios/ios.toml status
 apiVersion: v1
 kind: ConfigMap
@@ -9,6 +13,9 @@ metadata:
   name: ios
 data:
   ios.toml: |
+    [node]
+    replace = "auto"
+
     [[member]]
     id = 0
     peer = "ios-0.ios:8090"
@@ -72,7 +79,7 @@ spec:
             - sh
             - -c
             - >-
-              exec ios serve --init --id "${HOSTNAME##*-}" --config /etc/ios/ios.toml --data /var/lib/ios/data
+              exec ios serve --id "${HOSTNAME##*-}" --config /etc/ios/ios.toml --data /var/lib/ios/data
           # On all addresses of the pod: its own name may be known only later, and `kubectl port-forward` comes by loopback.
           env:
             - name: IOS_LISTEN_CLIENT
@@ -86,7 +93,8 @@ spec:
             - containerPort: 8090
             - containerPort: 12345
               name: http
-          # Alive from the start, also while gigabytes of state are read. The others only begin after this one.
+          # Alive from the start, also while it waits for its cluster or reads gigabytes of state. The other probes
+          # only begin after this one.
           startupProbe:
             httpGet:
               path: /livez
@@ -100,7 +108,7 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          # A rolling update goes on with the next member when this one follows a leader again.
+          # A rolling update goes on with the next member when this one votes and follows a leader again.
           readinessProbe:
             httpGet:
               path: /readyz

@@ -7,7 +7,7 @@ fn read(name: &str) -> String {
     fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy").join(name)).unwrap()
 }
 
-/// The arguments of every call of `ios` in a file of `deploy/`.
+/// The arguments of every call of `ios serve` and `ios init` in a file of `deploy/`, also in its comments.
 fn calls(name: &str) -> Vec<Vec<String>> {
     let text = read(name);
     let list = |line: &str| -> Option<Vec<String>> {
@@ -15,22 +15,24 @@ fn calls(name: &str) -> Vec<Vec<String>> {
         serde_json::from_str(array).ok()
     };
     let words = |line: &str| -> Option<Vec<String>> {
-        let call = line.split_once("ios serve ").map(|(_, rest)| format!("serve {rest}"))?;
+        let call = &line[line.find("ios serve ").or(line.find("ios init "))? + "ios ".len()..];
         Some(call.split_whitespace().map(|word| word.trim_matches('"').to_owned()).collect())
     };
-    let lines = text.lines().filter(|line| !line.starts_with('#'));
-    lines.filter_map(|line| list(line).or_else(|| words(line))).collect()
+    text.lines().filter_map(|line| list(line).or_else(|| words(line))).collect()
 }
 
 #[test]
 fn every_command_in_deploy_is_valid() {
-    for (name, count) in [("Dockerfile", 1), ("docker-compose.yml", 3), ("ios.service", 1), ("statefulset.yaml", 1)] {
+    let services = [("ios.service", 1), ("ios-init.service", 1)];
+    for (name, count) in
+        [("Dockerfile", 1), ("docker-compose.yml", 4), ("statefulset.yaml", 2)].into_iter().chain(services)
+    {
         let calls = calls(name);
         assert_eq!(calls.len(), count, "{name}: {calls:?}");
         for mut call in calls {
             for word in &mut call {
                 // A shell or systemd replaces this word.
-                if word.starts_with("${") {
+                if word.starts_with('$') {
                     *word = "0".to_owned();
                 }
             }
@@ -40,6 +42,17 @@ fn every_command_in_deploy_is_valid() {
             let output = command.args(&call).arg("--help").output().unwrap();
             assert!(output.status.success(), "{name}: {call:?}: {}", String::from_utf8_lossy(&output.stderr));
         }
+    }
+}
+
+#[test]
+fn clusters_replace_lost_disks_and_are_never_founded_by_a_restart() {
+    for (name, settings, setting) in [
+        ("docker-compose.yml", "ios-compose.toml", "\nreplace = \"auto\"\n"),
+        ("statefulset.yaml", "statefulset.yaml", "\n    replace = \"auto\"\n"),
+        ("ios.service", "ios.service", "\nEnvironment=IOS_NODE_REPLACE=auto\n"),
+    ] {
+        assert!(read(settings).contains(setting) && !read(name).contains("--init"), "{name}");
     }
 }
 
