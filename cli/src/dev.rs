@@ -282,7 +282,7 @@ impl Member {
             data: &data,
             log: &log,
             level,
-            init: true,
+            options: &["--init"],
             own_process_group: false,
             environment: &[],
         };

@@ -21,8 +21,8 @@ pub struct StartOptions<'a> {
     pub log: &'a Path,
     /// The value of `--log`.
     pub level: &'a str,
-    /// Formats the data directory first if it is missing or empty.
-    pub init: bool,
+    /// Further options of `ios serve`, such as `--init`.
+    pub options: &'a [&'a str],
     /// Keeps signals of the terminal, such as Ctrl-C, away from the member.
     pub own_process_group: bool,
     /// Additional environment variables.
@@ -30,13 +30,13 @@ pub struct StartOptions<'a> {
 }
 
 pub fn start(start: StartOptions<'_>) -> Result<Child, Failure> {
-    let StartOptions { id, config, data, log, level, init, own_process_group, environment } = start;
+    let StartOptions { id, config, data, log, level, options, own_process_group, environment } = start;
     let file = File::options().create(true).append(true).open(log);
     let file = file.map_err(|error| Failure::system(&format!("write {}", log.display()), error))?;
     let program = std::env::current_exe().map_err(|error| Failure::system("find this program", error))?;
     let mut command = Command::new(program);
     command.args(["serve", "--until-eof", "--id", &id.to_string(), "--log", level]);
-    command.args(init.then_some("--init"));
+    command.args(options);
     command.arg("--config").arg(config).arg("--data").arg(data);
     if own_process_group {
         command.process_group(0);

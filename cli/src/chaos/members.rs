@@ -8,10 +8,17 @@ use crate::{
     exit::Failure,
     member_process::{self, StartOptions, how_it_ended},
 };
-use ios_core::{ids::NodeId, message::Status, time::Span};
+use ios_core::{
+    ids::{DiskNonce, NodeId},
+    message::{ClientRequest, ClientResponse, Status},
+    time::Span,
+};
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
-use runtime::{client::ask_status, server};
+use runtime::{
+    client::{ask, ask_status},
+    server,
+};
 use rustix::process::{Pid, Signal, kill_process};
 use std::{
     ffi::OsString,
@@ -136,19 +143,20 @@ impl Members {
 impl Member {
     /// Starts the process with additional environment variables.
     pub fn start(&mut self, environment: &[(&'static str, OsString)]) -> Result<(), Failure> {
+        self.start_with(&[], environment)
+    }
+
+    /// Starts the process with an empty directory, which joins at the client address `running` and takes the vote.
+    pub fn start_new_disk(&mut self, running: SocketAddr) -> Result<(), Failure> {
+        self.start_with(&["--join", &running.to_string(), "--replace"], &[])
+    }
+
+    fn start_with(&mut self, options: &[&str], environment: &[(&'static str, OsString)]) -> Result<(), Failure> {
         assert!(self.child.is_none(), "n{} runs already", self.id);
         self.log_began = self.whole_log().len();
         let Self { id, config, data, log, .. } = &*self;
-        let start = StartOptions {
-            id: *id,
-            config,
-            data,
-            log,
-            level: "info",
-            init: false,
-            own_process_group: true,
-            environment,
-        };
+        let start =
+            StartOptions { id: *id, config, data, log, level: "info", options, own_process_group: true, environment };
         self.child = Some(member_process::start(start)?);
         self.starts += 1;
         Ok(())
@@ -182,6 +190,14 @@ impl Member {
     pub fn status(&self) -> Option<Status> {
         self.child.as_ref()?;
         ask_status(self.client, ASK_WITHIN).ok()
+    }
+
+    /// The disk that votes for member `id`, as far as this member knows; `None` if it does not answer.
+    pub fn disk_of(&self, id: u8) -> Option<DiskNonce> {
+        match ask(self.client, &ClientRequest::Voters { tag: 0 }, ASK_WITHIN).ok()? {
+            ClientResponse::Voters { voters, .. } => voters.disks.get(usize::from(id)).copied(),
+            _ => None,
+        }
     }
 
     /// The log since the last start.

@@ -28,6 +28,7 @@ mod watchers;
 mod process_faults;
 mod network_faults;
 mod data_faults;
+mod lost_disk;
 mod disk_faults;
 mod clock_faults;
 mod files;
@@ -156,6 +157,7 @@ fn inject(fault: Fault, cluster: &mut TestCluster) -> Result<FaultOutcome, RunEr
         Fault::LostSegment => data_faults::lost_segment(cluster),
         Fault::OldCopy => data_faults::old_copy(cluster),
         Fault::Emptied => data_faults::emptied(cluster),
+        Fault::LostDisk => lost_disk::lost_disk(cluster),
         Fault::FullDisk => disk_faults::full_disk(cluster),
         Fault::DiskError => disk_faults::disk_error(cluster),
         Fault::StuckSync => disk_faults::stuck_sync(cluster),

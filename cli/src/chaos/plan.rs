@@ -35,6 +35,8 @@ pub enum Fault {
     OldCopy,
     /// The directory of a member is missing, empty or newly formatted.
     Emptied,
+    /// The directory of a member is deleted, and an empty one gets its vote.
+    LostDisk,
     /// The disk of a member is full.
     FullDisk,
     /// A write or a sync of a member fails.
@@ -48,7 +50,7 @@ pub enum Fault {
 use Fault::*;
 
 impl Fault {
-    pub const ALL: [Fault; 17] = [
+    pub const ALL: [Fault; 18] = [
         Kill,
         KillAll,
         Pause,
@@ -62,6 +64,7 @@ impl Fault {
         LostSegment,
         OldCopy,
         Emptied,
+        LostDisk,
         FullDisk,
         DiskError,
         StuckSync,
@@ -89,6 +92,7 @@ impl Fault {
             LostSegment => "lost-segment",
             OldCopy => "old-copy",
             Emptied => "emptied",
+            LostDisk => "lost-disk",
             FullDisk => "full-disk",
             DiskError => "disk-error",
             StuckSync => "stuck-sync",

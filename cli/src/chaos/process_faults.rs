@@ -31,7 +31,8 @@ pub fn kill_all(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     took_effect(format!("all members, ended by SIGKILL, were away for {downtime}"))
 }
 
-fn killed(cluster: &mut TestCluster, id: u8) -> Result<(), RunError> {
+/// Kills a member. It is a violation if the member has ended before.
+pub fn killed(cluster: &mut TestCluster, id: u8) -> Result<(), RunError> {
     match cluster.members.get_mut(id).kill() {
         Some(KILL) => Ok(()),
         other => Err(RunError::Violation(format!("n{id} ended before it was killed (signal {other:?})"))),

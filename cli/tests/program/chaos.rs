@@ -1,4 +1,4 @@
-//! `ios chaos`: a short run with three faults, and its errors for wrong arguments.
+//! `ios chaos`: a short run with four faults, and its errors for wrong arguments.
 
 use crate::fixture::{IOS, clean};
 use checker::{
@@ -19,14 +19,14 @@ fn chaos(arguments: &[&str], directory: &Path) -> Output {
 }
 
 #[test]
-fn a_short_run_injects_three_faults_and_checks_the_history() {
+fn a_short_run_injects_four_faults_and_checks_the_history() {
     let root = tempfile::tempdir().unwrap();
-    let faults = "kill,partition,flip";
+    let faults = "kill,partition,flip,lost-disk";
     let output = chaos(&["--cycles", "1", "--seed", "5", "--faults", faults, "-o", "json"], root.path());
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(output.status.code(), Some(0), "{stderr}\n{}", String::from_utf8_lossy(&output.stdout));
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
-    assert_eq!((&report["verdict"], &report["seed"], &report["rounds"]), (&"ok".into(), &5.into(), &3.into()));
+    assert_eq!((&report["verdict"], &report["seed"], &report["rounds"]), (&"ok".into(), &5.into(), &4.into()));
     for (fault, name) in report["faults"].as_array().unwrap().iter().zip(faults.split(',')) {
         assert_eq!(
             (&fault["name"], &fault["tried"], &fault["bitten"]),

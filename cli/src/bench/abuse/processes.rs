@@ -40,7 +40,7 @@ impl ProcessCluster {
                 data,
                 log: &log,
                 level: "info",
-                init: true,
+                options: &["--init"],
                 own_process_group: true,
                 environment: &[],
             })?;
