@@ -25,6 +25,8 @@ use std::{
 
 /// Bytes that are read at once.
 const PIECE: usize = 1 << 18;
+/// Bytes that are written between two syncs. One sync of the whole file would hold up those of a member on this disk.
+const STRETCH: usize = 8 << 20;
 /// Length of a date in the name of a file, such as `20261222T134006Z`.
 const DATE: usize = 16;
 
@@ -35,6 +37,8 @@ pub struct Draft<'p> {
     unfinished: PathBuf,
     file: File,
     checksum: Checksum,
+    /// Bytes since the last sync.
+    unsynced: usize,
 }
 
 impl<'p> Draft<'p> {
@@ -48,12 +52,23 @@ impl<'p> Draft<'p> {
         let unfinished = path.with_file_name(format!("{}.{}.part", name.to_string_lossy(), std::process::id()));
         let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&unfinished);
         let file = file.map_err(failed("make", &unfinished))?;
-        Ok(Self { path, unfinished, file, checksum: Checksum::default() })
+        Ok(Self { path, unfinished, file, checksum: Checksum::default(), unsynced: 0 })
     }
 
     pub fn write(&mut self, part: &[u8]) -> Result<(), Failure> {
         self.checksum.add(part);
-        self.file.write_all(part).map_err(failed("write", &self.unfinished))
+        self.file.write_all(part).map_err(failed("write", &self.unfinished))?;
+        self.unsynced += part.len();
+        if self.unsynced >= STRETCH {
+            self.unsynced = 0;
+            self.file.sync_data().map_err(failed("write", &self.unfinished))?;
+            // Nobody reads the file soon, so it need not take the page cache from others.
+            #[cfg(target_os = "linux")]
+            if let Err(error) = rustix::fs::fadvise(&self.file, 0, None, rustix::fs::Advice::DontNeed) {
+                tracing::debug!(%error, "the backup stays in the page cache");
+            }
+        }
+        Ok(())
     }
 
     /// Completes the file, and gives it its name when all of it is durable.

@@ -39,6 +39,8 @@ use std::{cmp::Reverse, io, path::Path, thread, time::Duration};
 
 /// Pause before the members are asked again.
 const RETRY_AFTER: Span = Span::millis(100);
+/// Longest rest after a block. A member keeps its snapshot only for a client that goes on reading it.
+const REST_MAX: Span = Span::millis(50);
 /// A series goes on this long after a backup has failed, or after its usual time if that is shorter.
 const FAILED_RETRY_AFTER: Span = Span::secs(60);
 /// The command gives up after this many failed copies.
@@ -174,8 +176,13 @@ fn copy_from(cluster: ClusterId, source: &Source, path: &Path, patience: Span) -
     let head = Head::new(cluster, source.status.node, unix_ns(), copy.snapshot());
     let mut draft = Draft::create(path)?;
     draft.write(head.line().as_bytes())?;
+    let mut clock = Clock::default();
+    let mut begun = clock.now();
     while let Some(block) = copy.next_block()? {
         draft.write(&block)?;
+        // Half of the time is left to the member's other clients.
+        wait(clock.now().since(begun).min(REST_MAX));
+        begun = clock.now();
     }
     draft.finish()?;
     Ok(head)
