@@ -337,8 +337,8 @@ pub struct Serve {
     /// `replace = "auto"`
     #[arg(long)]
     pub init: bool,
-    /// Join the running cluster of the member with this client address, in place of a disk that is lost. This formats
-    /// the data directory if it is missing or empty
+    /// Join the running cluster of the member with this client address, as a new member or in place of a lost disk.
+    /// This formats the data directory if it is missing or empty
     #[arg(long, value_name = "HOST:PORT", value_parser = address, conflicts_with = "init")]
     pub join: Option<String>,
     /// Give the vote of the lost disk to this one as soon as it is up to date
@@ -457,7 +457,7 @@ pub struct BenchPut {
     pub nodes: u8,
 }
 
-fn address(text: &str) -> Result<String, String> {
+pub fn address(text: &str) -> Result<String, String> {
     check_address(text).map(|()| text.to_owned())
 }
 

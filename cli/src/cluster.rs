@@ -4,49 +4,37 @@ use crate::{
     arguments::{Format, Global},
     connection::endpoints,
     exit::{Exit, Failure},
-    leader,
     output::line,
 };
 use clap::Subcommand;
 use ios_core::{
-    configuration::{Change, ConfigurationDraft, Lease},
-    ids::Epoch,
+    configuration::ConfigurationDraft,
     level,
-    message::{ClientRequest, ClientResponse, InForce, Voters},
-    quorum::QuorumSpec,
+    membership::{Edit, EditError, Setting},
+    message::{ClientRequest, ClientResponse, InForce},
 };
-use runtime::{client::ask, clock::Clock};
-use std::{fmt::Display, str::FromStr, time::Duration};
-
-/// How often to look whether a change has taken effect.
-const PAUSE: Duration = Duration::from_millis(20);
+use runtime::client::{ChangeError, Changed, Operator, ask};
+use std::{fmt::Display, str::FromStr};
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum Cluster {
-    /// Show the configuration in force: quorum system, window and lease
+    /// Show the configuration in force: quorum system, window and the other settings of [cluster]
     #[command(before_help = "Example:\n  ios cluster show")]
     Show,
     /// Change settings of the running cluster. The files of its members stay as they are
     #[command(before_help = "Examples:\n  ios cluster set quorum=all-in\n  \
                              ios cluster set window=128 lease=300ms/500ppm\n  ios cluster set lease=off")]
     Set {
-        /// quorum=SYSTEM, window=N, or lease=DURATION/ERROR or lease=off
+        /// quorum=SYSTEM, window=N, lease=DURATION/ERROR or off, session_ttl=DURATION (only longer), history_bytes=N,
+        /// index_exclusivity=true|false or implicit_commit=true|false
         #[arg(required = true, value_name = "SETTING=VALUE", value_parser = setting)]
         settings: Vec<Setting>,
     },
     /// Let the cluster use what this version adds. Older programs cannot open its data directories any more
     ///
-    /// Upgrade the program of every member first. Replacing a lost disk does the same.
+    /// Upgrade the program of every member first. Changing the members does the same.
     #[command(before_help = "Example:\n  ios cluster upgrade")]
     Upgrade,
-}
-
-/// A setting with its new value.
-#[derive(Clone, Debug)]
-pub enum Setting {
-    Quorum(QuorumSpec),
-    Window(u64),
-    Lease(Option<Lease>),
 }
 
 fn setting(text: &str) -> Result<Setting, String> {
@@ -58,7 +46,14 @@ fn setting(text: &str) -> Result<Setting, String> {
         Some(("window", value)) => read(value).map(Setting::Window),
         Some(("lease", "off")) => Ok(Setting::Lease(None)),
         Some(("lease", value)) => read(value).map(|lease| Setting::Lease(Some(lease))),
-        Some((key, _)) => Err(format!("{key} cannot be changed while the cluster runs; quorum, window and lease can")),
+        Some(("session_ttl", value)) => read(value).map(Setting::SessionTtl),
+        Some(("history_bytes", value)) => read(value).map(Setting::HistoryBytes),
+        Some(("index_exclusivity", value)) => read(value).map(Setting::IndexExclusivity),
+        Some(("implicit_commit", value)) => read(value).map(Setting::ImplicitCommit),
+        Some((key, _)) => Err(format!(
+            "{key} cannot be changed while the cluster runs; quorum, window, lease, session_ttl, history_bytes, \
+             index_exclusivity and implicit_commit can"
+        )),
         None => Err("expected SETTING=VALUE, such as window=128".to_owned()),
     }
 }
@@ -66,79 +61,50 @@ fn setting(text: &str) -> Result<Setting, String> {
 pub fn run(global: &Global, command: &Cluster) -> Result<Exit, Failure> {
     match command {
         Cluster::Show => print(&in_force(global)?, global),
-        Cluster::Set { settings } => set(global, settings),
+        Cluster::Set { settings } => {
+            let changed = edit(global, &Edit { settings: settings.clone(), ..Edit::default() }, false)?;
+            print(&changed.after.in_force, global)
+        }
         Cluster::Upgrade => upgrade(global),
     }
 }
 
-/// The answers of all members that answer `request`.
-fn ask_each<T>(
-    global: &Global,
-    request: &ClientRequest,
-    read: impl Fn(ClientResponse) -> Option<T>,
-) -> Result<Vec<T>, Failure> {
-    let asked = endpoints(global)?.into_iter().map(|endpoint| ask(endpoint.as_str(), request, global.timeout));
-    let answers: Vec<T> = asked.filter_map(|answer| read(answer.ok()?)).collect();
-    let nobody = || Failure::new(Exit::Unreachable, "no member answers; see `ios status`");
-    if answers.is_empty() { Err(nobody()) } else { Ok(answers) }
-}
-
-/// The newest configuration under which any member votes.
+/// The newest configuration under which any member votes. Programs of every level answer this.
 pub fn in_force(global: &Global) -> Result<InForce, Failure> {
-    let answers = ask_each(global, &ClientRequest::Configuration { tag: 0 }, |answer| match answer {
-        ClientResponse::Configuration { configuration, .. } => Some(*configuration),
-        _ => None,
-    });
-    Ok(answers?.into_iter().max_by_key(|answer| answer.epoch).expect("there is an answer"))
-}
-
-/// The same with the disks that vote, and all disks that are connected to these members and wait for a vote.
-pub fn voters(global: &Global) -> Result<Voters, Failure> {
-    let mut answers = ask_each(global, &ClientRequest::Voters { tag: 0 }, |answer| match answer {
-        ClientResponse::Voters { voters, .. } => Some(*voters),
-        _ => None,
-    })?;
-    answers.sort_by_key(|answer| answer.in_force.epoch);
-    let mut newest = answers.pop().expect("there is an answer");
-    let others = answers.into_iter().filter(|answer| answer.in_force.epoch == newest.in_force.epoch);
-    newest.learners.extend(others.flat_map(|answer| answer.learners));
-    Ok(newest)
-}
-
-fn set(global: &Global, settings: &[Setting]) -> Result<Exit, Failure> {
-    let before = in_force(global)?;
-    let mut draft = before.draft.clone();
-    for setting in settings {
-        match setting {
-            Setting::Quorum(quorum) => draft.quorum = quorum.clone(),
-            Setting::Window(window) => draft.window = *window,
-            Setting::Lease(lease) => draft.lease = *lease,
+    let answers = endpoints(global)?.into_iter().filter_map(|endpoint| {
+        match ask(endpoint.as_str(), &ClientRequest::Configuration { tag: 0 }, global.timeout) {
+            Ok(ClientResponse::Configuration { configuration, .. }) => Some(*configuration),
+            _ => None,
         }
-    }
-    if draft == before.draft {
-        return print(&before, global);
-    }
-    let epoch = before.epoch.next();
-    let request = ClientRequest::Change { tag: 0, epoch, draft: Box::new(draft.clone()) };
-    let changed = change(global, &request, epoch, || {
-        let found = in_force(global).ok()?;
-        Some((found.epoch, found.draft == draft, found))
     });
-    print(&changed?, global)
+    let newest = answers.max_by_key(|answer| answer.epoch);
+    newest.ok_or_else(|| Failure::new(Exit::Unreachable, "no member answers; see `ios status`"))
+}
+
+/// A client for the configuration of the cluster that the command line names.
+pub fn operator(global: &Global) -> Result<Operator, Failure> {
+    Ok(Operator::connect(&endpoints(global)?, global.timeout)?)
+}
+
+/// Changes the configuration, and waits until the new one is in force.
+pub fn edit(global: &Global, edit: &Edit, force: bool) -> Result<Changed, Failure> {
+    Ok(operator(global)?.change(edit, force)?)
+}
+
+impl From<ChangeError> for Failure {
+    fn from(error: ChangeError) -> Self {
+        let exit = match error {
+            ChangeError::Unreachable(_) => Exit::Unreachable,
+            ChangeError::Edit(EditError::NoMember(_)) => Exit::Usage,
+            ChangeError::Edit(_) | ChangeError::NotDone(_) => Exit::NotDone,
+            ChangeError::Unknown(_) => Exit::Unknown,
+        };
+        Failure::new(exit, error.to_string())
+    }
 }
 
 fn upgrade(global: &Global) -> Result<Exit, Failure> {
-    leader::check_programs(global, &ClientRequest::Voters { tag: 0 })?;
-    let mut now = voters(global)?;
-    if now.level < level::NEWEST {
-        let Voters { in_force: InForce { epoch, draft, .. }, disks, .. } = now;
-        let epoch = epoch.next();
-        let request = ClientRequest::ChangeVoters { tag: 0, change: Box::new(Change { epoch, draft, disks }) };
-        now = change(global, &request, epoch, || {
-            let found = voters(global).ok()?;
-            Some((found.in_force.epoch, found.level >= level::NEWEST, found))
-        })?;
-    }
+    let now = edit(global, &Edit { level: level::NEWEST, ..Edit::default() }, false)?.after;
     match global.output.unwrap_or(Format::Simple) {
         Format::Json => line(serde_json::json!({ "level": now.level, "epoch": now.in_force.epoch.0 }))?,
         Format::Simple | Format::Table | Format::Wide => line(format_args!("the cluster has level {}", now.level))?,
@@ -146,50 +112,28 @@ fn upgrade(global: &Global) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
-/// Sends a request to begin `epoch` with another configuration, and waits until that is in force. `find` returns the
-/// newest epoch, and whether it has the requested configuration.
-pub fn change<T>(
-    global: &Global,
-    request: &ClientRequest,
-    epoch: Epoch,
-    find: impl Fn() -> Option<(Epoch, bool, T)>,
-) -> Result<T, Failure> {
-    if let (_, ClientResponse::Refused { refusal, .. }) = leader::command(global, request)? {
-        return Err(Failure::new(Exit::NotDone, format!("not done: {refusal}")));
-    }
-    let mut clock = Clock::default();
-    let deadline = clock.now() + global.timeout;
-    while clock.now() < deadline {
-        match find().filter(|(found, ..)| *found >= epoch) {
-            Some((_, true, found)) => return Ok(found),
-            Some((found, false, _)) => {
-                let why = format!("not done: another change came first, and epoch {found} is in force");
-                return Err(Failure::new(Exit::NotDone, why));
-            }
-            None => pause(),
-        }
-    }
-    let waited = global.timeout;
-    let why = format!("outcome unknown: the change has not taken effect within {waited}; see `ios cluster show`");
-    Err(Failure::new(Exit::Unknown, why))
-}
-
-#[expect(clippy::disallowed_methods, reason = "this program has nothing else to do")]
-fn pause() {
-    std::thread::sleep(PAUSE);
-}
-
-fn print(InForce { epoch, first, draft }: &InForce, global: &Global) -> Result<Exit, Failure> {
-    let ConfigurationDraft { quorum, window, lease, .. } = draft;
+fn print(in_force: &InForce, global: &Global) -> Result<Exit, Failure> {
+    let ConfigurationDraft { quorum, window, lease, session_ttl, history_bytes, .. } = &in_force.draft;
+    let ConfigurationDraft { index_exclusivity, implicit_commit, .. } = in_force.draft;
     let lease = lease.map_or("off".to_owned(), |lease| lease.to_string());
     match global.output.unwrap_or(Format::Simple) {
         Format::Json => line(serde_json::json!({
-            "epoch": epoch.0, "first": first.0, "quorum": quorum.to_string(), "window": window, "lease": lease,
+            "epoch": in_force.epoch.0, "first": in_force.first.0, "quorum": quorum.to_string(), "window": window,
+            "lease": lease, "session_ttl": session_ttl.to_string(), "history_bytes": history_bytes,
+            "index_exclusivity": index_exclusivity, "implicit_commit": implicit_commit,
         }))?,
         Format::Simple | Format::Table | Format::Wide => {
             line(format_args!("quorum={quorum} window={window} lease={lease}"))?;
-            line(format_args!("epoch {epoch} is in force from index {first} on"))?;
+            line(format_args!(
+                "session_ttl={session_ttl} history_bytes={history_bytes} index_exclusivity={index_exclusivity} \
+                 implicit_commit={implicit_commit}"
+            ))?;
+            print_epoch(in_force)?;
         }
     }
     Ok(Exit::Ok)
+}
+
+pub fn print_epoch(InForce { epoch, first, .. }: &InForce) -> Result<(), Failure> {
+    line(format_args!("epoch {epoch} is in force from index {first} on"))
 }

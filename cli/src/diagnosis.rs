@@ -60,9 +60,10 @@ struct Subject<'a> {
 }
 
 /// Checks for present problems. Causes come before their consequences.
-const WRONG: [Check; 13] = [
+const WRONG: [Check; 14] = [
     other_cluster,
     addresses::harmful,
+    addresses::moved,
     other_member,
     other_state,
     storage::takes_no_writes,
@@ -250,12 +251,20 @@ fn not_founded(subject: &Subject<'_>) -> Option<Problem> {
 }
 
 fn without_vote(subject: &Subject<'_>) -> Option<Problem> {
+    if subject.status.role != LEARNER {
+        return None;
+    }
     let (id, running) = (subject.status.node.0, running(subject.member, subject.all));
+    if !subject.status.members.contains(&subject.status.node) {
+        let next =
+            format!("a removed one stops by itself; to add a new one: `ios member add {id} --endpoints {running}`");
+        return problem("it is not a member", next);
+    }
     let next = format!(
         "with `--replace` or `replace = \"auto\"` it takes the vote of the lost disk by itself, and its log says when; \
          to give it the vote now: `ios member replace {id} --endpoints {running}`"
     );
-    (subject.status.role == LEARNER).then(|| ("its disk is new and has no vote yet".to_owned(), next.into()))
+    problem("its disk is new and has no vote yet", next)
 }
 
 fn no_leader(subject: &Subject<'_>) -> Option<Problem> {

@@ -84,6 +84,8 @@ impl Failure {
                 Exit::Usage
             }
             Fault::Refused { .. } => Exit::Disk,
+            // Service managers must not start it again.
+            Fault::Removed { .. } => Exit::Ok,
         };
         Self::new(exit, fault.to_string())
     }

@@ -46,19 +46,6 @@ pub fn command(global: &Global, request: &ClientRequest) -> Result<(String, Clie
     Err(Failure::new(Exit::Unreachable, format!("no leader was found; {}", troubles.join("; "))))
 }
 
-/// Fails if the program of a member does not know `request`. It would close the connection, as if the outcome were
-/// unknown.
-pub fn check_programs(global: &Global, request: &ClientRequest) -> Result<(), Failure> {
-    for endpoint in endpoints(global)? {
-        let answers = |request: &ClientRequest| ask(endpoint.as_str(), request, global.timeout).is_ok();
-        if answers(&ClientRequest::Status { tag: 0 }) && !answers(request) {
-            let why = format!("not done: the program of the member at {endpoint} is too old; upgrade it first");
-            return Err(Failure::new(Exit::NotDone, why));
-        }
-    }
-    Ok(())
-}
-
 /// The client address of `node`, as the member at `endpoint` knows it.
 fn address(endpoint: &str, node: NodeId, global: &Global) -> Option<String> {
     match ask(endpoint, &ClientRequest::Members { tag: 0 }, global.timeout).ok()? {

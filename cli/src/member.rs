@@ -1,141 +1,236 @@
-//! `ios member`: shows the members with their disks, and replaces a lost disk by one that has joined.
+//! `ios member`: lists the members of a running cluster, and adds, replaces, moves and removes them.
 
 use crate::{
-    arguments::{Format, Global},
-    cluster::{change, voters},
+    arguments::{Format, Global, address, node},
+    cluster::{edit, operator, print_epoch},
     exit::{Exit, Failure},
-    leader::check_programs,
-    output::line,
+    members::ask_all,
+    output::{columns, data, line, notice},
 };
-use clap::Subcommand;
+use clap::{ArgGroup, Args, Subcommand};
 use ios_core::{
-    configuration::Change,
-    ids::{DiskNonce, NodeId},
-    message::{ClientRequest, ClientResponse, Founded, InForce, Voters},
+    ids::{DiskNonce, Index, NodeId, NodeSet},
+    membership::{Addresses, Disk, Edit, Roster, Setting},
+    quorum::QuorumSpec,
     time::Span,
 };
-use runtime::client::ask;
-use std::io;
+use runtime::client::{ChangeError, Changed, Operator, ask_status};
+use std::{collections::BTreeMap, fmt::Display};
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum MemberCommand {
     /// List the members, each with the disk that votes for it, and the disks that wait for a vote
     #[command(before_help = "Example:\n  ios member ls")]
     Ls,
+    /// Make new disks members of the cluster
+    ///
+    /// Each has joined before, with `ios serve --id ID --join HOST:PORT`.
+    #[command(before_help = "Example:\n  ios member add 3 4")]
+    Add {
+        #[command(flatten)]
+        members: Members,
+        /// Add them even if the cluster then stops when one of them fails, as a cluster of two does
+        #[arg(long)]
+        force: bool,
+    },
+    /// Remove members. Those that run stop by themselves, and a leader hands over first
+    #[command(before_help = "Example:\n  ios member remove 0 1")]
+    Remove(Members),
     /// Give the vote of a lost disk to the new one that has joined in its place
     ///
     /// The new disk joins with `ios serve --id ID --join HOST:PORT`. With `--replace`, that command does this, too.
     #[command(before_help = "Example:\n  ios member replace 2")]
     Replace {
         /// Id of the member
-        #[arg(value_name = "ID", value_parser = crate::arguments::node)]
+        #[arg(value_name = "ID", value_parser = node)]
         id: NodeId,
     },
+    /// Tell members and clients that a member has other addresses
+    ///
+    /// The member itself listens where its own configuration file says: change that, too, and restart it.
+    #[command(before_help = "Example:\n  ios member move 1 --peer 10.0.0.9:8090 --client 10.0.0.9:8080")]
+    Move(Move),
 }
 
-pub fn run(global: &Global, command: &MemberCommand) -> Result<Exit, Failure> {
-    match command {
-        MemberCommand::Ls => list(&voters(global)?, global),
-        MemberCommand::Replace { id } => {
-            let Replaced { old, new, now } = replace(global, *id)?;
-            match global.output.unwrap_or(Format::Simple) {
-                Format::Json => line(serde_json::json!({
-                    "id": id.0, "old_disk": old.to_string(), "disk": new.to_string(), "epoch": now.epoch.0,
-                    "first": now.first.0,
-                }))?,
-                Format::Simple | Format::Table | Format::Wide => {
-                    line(format_args!("{id}: disk {} replaces disk {}", short(new), short(old)))?;
-                    line(format_args!(
-                        "epoch {} is in force from index {} on; disk {} has no vote any more and may be destroyed",
-                        now.epoch,
-                        now.first,
-                        short(old)
-                    ))?;
-                }
-            }
-            Ok(Exit::Ok)
-        }
-    }
+#[derive(Args, Clone, Debug)]
+pub struct Members {
+    /// Ids of the members
+    #[arg(required = true, value_name = "ID", value_parser = node)]
+    ids: Vec<NodeId>,
+    /// The quorum system from then on. Needed if the present one has weights, a grid or explicit sets
+    #[arg(long, value_name = "SYSTEM")]
+    quorum: Option<QuorumSpec>,
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(group = ArgGroup::new("addresses").required(true).multiple(true))]
+pub struct Move {
+    /// Id of the member
+    #[arg(value_name = "ID", value_parser = node)]
+    id: NodeId,
+    /// Its address for other members
+    #[arg(long, group = "addresses", value_name = "HOST:PORT", value_parser = address)]
+    peer: Option<String>,
+    /// Its address for clients
+    #[arg(long, group = "addresses", value_name = "HOST:PORT", value_parser = address)]
+    client: Option<String>,
+    /// Its address for clients of etcd
+    #[arg(long, group = "addresses", value_name = "HOST:PORT", value_parser = address)]
+    etcd: Option<String>,
 }
 
 /// The role of a member whose disk has no vote, in its status.
 pub const LEARNER: &str = "learner";
+
+pub fn run(global: &Global, command: &MemberCommand) -> Result<Exit, Failure> {
+    let (wanted, force) = match command.clone() {
+        MemberCommand::Ls => return list(global),
+        MemberCommand::Add { members, force } => (Edit { add: members.ids(), ..members.edit() }, force),
+        MemberCommand::Remove(members) => (Edit { remove: members.ids(), ..members.edit() }, false),
+        MemberCommand::Replace { id } => (Edit { replace: NodeSet::only(id), ..Edit::default() }, false),
+        MemberCommand::Move(Move { id, peer, client, etcd }) => {
+            (Edit { moves: [(id, Addresses { peer, client, etcd })].into(), ..Edit::default() }, false)
+        }
+    };
+    let changed = edit(global, &wanted, force)?;
+    if global.output == Some(Format::Json) {
+        let Roster { in_force, .. } = &changed.after;
+        let members = rows(&changed.after, &BTreeMap::new()).map(|row| row.json());
+        let members: Vec<_> = members.collect();
+        line(serde_json::json!({ "epoch": in_force.epoch.0, "first": in_force.first.0, "members": members }))?;
+        return Ok(Exit::Ok);
+    }
+    describe(&wanted, &changed).into_iter().try_for_each(line)?;
+    print_epoch(&changed.after.in_force)?;
+    for id in wanted.moves.keys().filter(|_| changed.before.in_force != changed.after.in_force) {
+        notice(format_args!("if {id} does not listen there yet, change its own configuration file, and restart it"));
+    }
+    Ok(Exit::Ok)
+}
+
+impl Members {
+    fn ids(&self) -> NodeSet {
+        self.ids.iter().copied().collect()
+    }
+
+    fn edit(&self) -> Edit {
+        Edit { settings: self.quorum.clone().map(Setting::Quorum).into_iter().collect(), ..Edit::default() }
+    }
+}
+
+/// A line for each member that an edit names.
+pub fn describe(edit: &Edit, Changed { before, after }: &Changed) -> Vec<String> {
+    let named = edit.add.union(edit.remove).union(edit.replace).union(edit.moves.keys().copied().collect());
+    let sentence = |id: NodeId| match (before.voters.get(&id), after.voters.get(&id)) {
+        (None, None) => format!("{id} is not a member"),
+        (None, Some(new)) => format!("{id} is a member now, with disk {}", short(new.nonce)),
+        (Some(_), None) if before.leader == Some(id) => {
+            format!("{id} has handed over the leadership and is removed; it stops, and its directory may be deleted")
+        }
+        (Some(_), None) => format!("{id} is removed; it stops, and its directory may be deleted"),
+        (Some(old), Some(new)) if old.nonce != new.nonce => {
+            format!("{id}: disk {} replaces disk {}, which may be destroyed", short(new.nonce), short(old.nonce))
+        }
+        (Some(_), Some(_)) if edit.add.contains(id) => format!("{id} is a member already"),
+        (Some(_), Some(Disk { addresses, .. })) => {
+            format!("{id} has the addresses {}", addresses.iter().cloned().collect::<Vec<_>>().join(", "))
+        }
+    };
+    named.iter().map(sentence).collect()
+}
 
 /// The first digits of a disk's number, which are enough to tell the disks of a cluster apart.
 pub fn short(disk: DiskNonce) -> String {
     disk.to_string()[..8].to_owned()
 }
 
-fn list(found: &Voters, global: &Global) -> Result<Exit, Failure> {
-    let voters = found.in_force.draft.members.iter().copied().zip(found.disks.iter().copied());
-    let learners = found.learners.iter().map(|(id, disk)| (*id, *disk));
-    let all = voters.map(|(id, disk)| (id, disk, "voter")).chain(learners.map(|(id, disk)| (id, disk, "learner")));
-    let mut all: Vec<(NodeId, DiskNonce, &str)> = all.collect();
-    all.sort_by_key(|(id, _, _)| *id);
+// ---- The list.
+
+/// One disk in the list.
+struct Row<'a> {
+    id: NodeId,
+    disk: &'a Disk,
+    role: &'static str,
+    /// How many committed entries it lacks, if that is known.
+    lag: Option<u64>,
+}
+
+fn list(global: &Global) -> Result<Exit, Failure> {
+    let roster = operator(global)?.roster()?;
+    let members = ask_all(global)?;
+    let voting = members.iter().filter_map(|member| member.status()).filter(|status| status.role != LEARNER);
+    let commit_indexes = voting.map(|status| (status.node, status.commit_index)).collect();
+    let rows = rows(&roster, &commit_indexes);
     if global.output == Some(Format::Json) {
-        let mut rows = Vec::new();
-        for (id, disk, role) in all {
-            rows.push(serde_json::json!({ "id": id.0, "disk": disk.to_string(), "role": role }));
-        }
-        line(serde_json::Value::from(rows))?;
-        return Ok(Exit::Ok);
-    }
-    line(format_args!("{:<4}{:<10}ROLE", "ID", "DISK"))?;
-    for (id, disk, role) in all {
-        line(format_args!("{:<4}{:<10}{role}", id.to_string(), short(disk)))?;
+        line(rows.map(|row| row.json()).collect::<serde_json::Value>())?;
+    } else {
+        let rows: Vec<Vec<String>> = rows.map(|row| row.cells()).collect();
+        data(columns(&["ID", "DISK", "ROLE", "PEER", "CLIENT", "LAG", "LAST HEARD"], &rows).as_bytes())?;
     }
     Ok(Exit::Ok)
 }
 
-/// A disk that has lost its vote, the one that has it now, and since when.
-pub struct Replaced {
-    pub old: DiskNonce,
-    pub new: DiskNonce,
-    pub now: InForce,
+/// Voters and learners by id. `commit_indexes` are those that voters have reported.
+fn rows<'a>(roster: &'a Roster, commit_indexes: &BTreeMap<NodeId, Index>) -> impl Iterator<Item = Row<'a>> + use<'a> {
+    let row = |id: &NodeId, disk, role, commit_index: Option<Index>| Row {
+        id: *id,
+        disk,
+        role,
+        lag: commit_index.map(|index| roster.commit_index.0.saturating_sub(index.0)),
+    };
+    let role = |id: &NodeId| if roster.leader == Some(*id) { "leader" } else { "voter" };
+    let voters = roster.voters.iter().map(|(id, disk)| row(id, disk, role(id), commit_indexes.get(id).copied()));
+    let learners = roster.learners.iter().map(|(id, disk)| row(id, disk, LEARNER, disk.commit_index));
+    let mut all: Vec<Row<'a>> = voters.chain(learners).collect();
+    all.sort_by_key(|row| row.id);
+    all.into_iter()
 }
 
-/// Gives the vote of member `id` to the disk that has joined in its place.
-pub fn replace(global: &Global, id: NodeId) -> Result<Replaced, Failure> {
-    check_programs(global, &ClientRequest::Voters { tag: 0 })?;
-    let Voters { in_force: InForce { epoch, draft, .. }, mut disks, learners, .. } = voters(global)?;
-    let place = draft.members.iter().position(|member| *member == id).filter(|place| *place < disks.len());
-    let Some(place) = place else {
-        return Err(Failure::new(Exit::Usage, format!("{id} is not a member")));
-    };
-    let Some(new) = learners.get(&id).copied() else {
-        let why = format!(
-            "not done: no new disk has joined as {id}; on its machine, run: ios serve --id {} --config FILE --data DIR \
-             --join HOST:PORT --replace",
-            id.0
-        );
-        return Err(Failure::new(Exit::NotDone, why));
-    };
-    let old = std::mem::replace(&mut disks[place], new);
-    let next = Change { epoch: epoch.next(), draft, disks };
-    let request = ClientRequest::ChangeVoters { tag: 0, change: Box::new(next.clone()) };
-    let now = change(global, &request, next.epoch, || {
-        let found = voters(global).ok()?;
-        Some((found.in_force.epoch, found.disks == next.disks, found.in_force))
-    });
-    Ok(Replaced { old, new, now: now? })
+impl Row<'_> {
+    fn cells(&self) -> Vec<String> {
+        let Disk { nonce, addresses, silent, .. } = self.disk;
+        let heard = silent.map(|silent| match silent.0 / Span::secs(1).0 {
+            0 => "now".to_owned(),
+            seconds @ ..120 => format!("{seconds} s ago"),
+            seconds @ ..7200 => format!("{} min ago", seconds / 60),
+            seconds => format!("{} h ago", seconds / 3600),
+        });
+        let known = [addresses.peer.clone(), addresses.client.clone(), self.lag.map(|lag| lag.to_string()), heard];
+        let known = known.map(|cell| cell.unwrap_or_else(|| "-".to_owned()));
+        [self.id.to_string(), short(*nonce), self.role.to_owned()].into_iter().chain(known).collect()
+    }
+
+    fn json(&self) -> serde_json::Value {
+        let Disk { nonce, addresses: Addresses { peer, client, etcd }, silent, .. } = self.disk;
+        serde_json::json!({
+            "id": self.id.0, "disk": nonce.to_string(), "role": self.role, "peer": peer, "client": client, "etcd": etcd,
+            "lag": self.lag, "silent_ms": silent.map(|silent| silent.0 / Span::millis(1).0),
+        })
+    }
 }
 
-/// The founding of the cluster of the member at `endpoint`, which a new disk for member `id` needs to join it. Fails if
-/// the old one still runs.
-pub fn founding(endpoint: &str, id: NodeId, timeout: Span) -> Result<Founded, Failure> {
-    let unreachable = |why: String| Failure::new(Exit::Unreachable, format!("cannot join at {endpoint}: {why}"));
-    let asked = |request: &ClientRequest| {
-        ask(endpoint, request, timeout).map_err(|why| unreachable(io::Error::from(why).to_string()))
-    };
-    let ClientResponse::Voters { voters, .. } = asked(&ClientRequest::Voters { tag: 0 })? else {
-        return Err(unreachable("it does not know the members' disks".to_owned()));
-    };
-    let ClientResponse::Status { status, .. } = asked(&ClientRequest::Status { tag: 0 })? else {
-        return Err(unreachable("it does not tell its status".to_owned()));
-    };
-    if status.reachable.contains(&id) {
+// ---- Joining.
+
+fn cannot_join(endpoint: &str, why: impl Display) -> Failure {
+    Failure::new(Exit::Unreachable, format!("cannot join at {endpoint}: {why}"))
+}
+
+/// The roster of the cluster at the endpoint of `--join`.
+pub fn roster_at(endpoint: &str, timeout: Span) -> Result<Roster, Failure> {
+    let roster = Operator::connect(&[endpoint.to_owned()], timeout).and_then(|mut operator| operator.roster());
+    roster.map_err(|error| match error {
+        ChangeError::Unreachable(why) => cannot_join(endpoint, why),
+        error => error.into(),
+    })
+}
+
+/// Like [`roster_at`], but fails if a process with this id runs already.
+pub fn roster_to_join(endpoint: &str, id: NodeId, timeout: Span) -> Result<Roster, Failure> {
+    let roster = roster_at(endpoint, timeout)?;
+    let status = ask_status(endpoint, timeout).map_err(|error| cannot_join(endpoint, error))?;
+    if status.reachable.contains(&id) || roster.learners.contains_key(&id) {
         let why = format!("{id} still runs, with another data directory; stop it first");
         return Err(Failure::new(Exit::NotDone, why));
     }
-    voters.founded.ok_or_else(|| unreachable("its cluster has never been complete".to_owned()))
+    Ok(roster)
 }

@@ -2,7 +2,7 @@
 
 use crate::{arguments::Global, connection::endpoints, exit::Failure, shell_commands::machine};
 use ios_core::{
-    ids::{ClusterId, NodeId},
+    ids::{ClusterId, Epoch, NodeId},
     message::{ClientRequest, ClientResponse, Launch, Report, Status, is_address},
     time::{Span, Time},
 };
@@ -70,6 +70,10 @@ pub fn ask_all(global: &Global) -> Result<Vec<Member>, Failure> {
     // Drop silent addresses of members that answered at another address.
     let heard: BTreeSet<NodeId> = statuses(&members).map(|status| status.node).collect();
     members.retain(|member| member.answer.is_ok() || member.node.is_none_or(|node| !heard.contains(&node)));
+    // After a change of the configuration, a file may still list the addresses of removed members.
+    if leader(&members).and_then(Member::status).is_some_and(|status| status.view.epoch() > Epoch::ZERO) {
+        members.retain(|member| member.node.is_some());
+    }
     members.sort_by_key(|member| (member.node.is_none(), member.node));
     let starts: Vec<Option<StartInfo>> = members.iter().map(|member| find_start(&members, member)).collect();
     members.iter_mut().zip(starts).for_each(|(member, start)| member.start = start);

@@ -88,8 +88,9 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, Failure> {
     if is_new {
         let formatted = match &join {
             Some(running) => {
-                let founding = member::founding(running, id, global.timeout)?;
-                server::format_to_join(&data, id, &file.configuration, founding)
+                let roster = member::roster_to_join(running, id, global.timeout)?;
+                file.add_members(id, &roster);
+                server::format_to_join(&data, id, &file.configuration, &roster)
             }
             None => server::format(&data, id, &file.configuration),
         };
@@ -97,9 +98,15 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, Failure> {
         if serve.init && global.config.is_none() {
             warn_of_new_cluster(&file, id, &data);
         }
+    } else if let Some(running) = join.filter(|_| Directory::is_joining(&data)) {
+        // The log may not have told this disk the present addresses yet.
+        match member::roster_at(&running, global.timeout) {
+            Ok(roster) => file.add_members(id, &roster),
+            Err(failure) => tracing::warn!("only the members in the configuration file are known: {failure}"),
+        }
     }
     warn_if_readable(&data);
-    file.options.launch = command.describe(file.options.client_addresses.get(&id)).map(Box::new);
+    file.options.launch = command.describe(file.options.addresses[&id].client.as_ref()).map(Box::new);
     let server = Server::start(config_of(&file, id, data.clone()), application(&file));
     let server = server.map_err(|error| start_error(error, &file, &command))?;
     stopper.set(server.stopper()).expect("there is one server");
@@ -110,6 +117,10 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, Failure> {
     let ended = server.join().map_err(|_| Failure::new(Exit::Invariant, "the member panicked"))?;
     match ended.end {
         End::Stopped => Ok(Exit::Ok),
+        End::Fenced(fault @ Fault::Removed { .. }) => {
+            tracing::info!("{fault}");
+            Ok(Exit::Ok)
+        }
         End::Fenced(fault) => {
             let mut failure = Failure::fence(&fault);
             if matches!(fault, Fault::Disk { .. }) {
@@ -189,8 +200,7 @@ fn config_of(file: &ClusterFile, id: NodeId, data: PathBuf) -> ServerConfig {
     let http = member.listens_for_http();
     let http = http.map(|address| HttpConfig { address: address.clone(), members: file.http_addresses() });
     let etcd = member.listens_for_etcd();
-    let (members, tls) = (file.etcd_addresses(), file.tls.clone());
-    let etcd = etcd.map(|address| EtcdConfig { address: address.clone(), members, tls });
+    let etcd = etcd.map(|address| EtcdConfig { address: address.clone(), tls: file.tls.clone() });
     ServerConfig {
         node: id,
         configuration: file.configuration.clone(),
@@ -217,7 +227,10 @@ pub fn check_member(file: &ClusterFile, id: NodeId, global: &Global) -> Result<(
         Some(path) => format!("{} lists", path.display()),
         None => "choose a configuration with --config; the built-in one has only member".to_owned(),
     };
-    let message = format!("there is no member {}: {whose} {}", id.0, known.join(", "));
+    let mut message = format!("there is no member {}: {whose} {}", id.0, known.join(", "));
+    if global.config.is_some() {
+        message += ". A new member needs a [[member]] of its own there";
+    }
     Err(Failure::new(Exit::Usage, message))
 }
 

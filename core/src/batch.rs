@@ -5,6 +5,7 @@
 //! no-op    00
 //! change   03  01 00  epoch u32  the configuration of that epoch, in postcard
 //!          03  02 00  the same, and the disk that votes for each member
+//!          03  03 00  the same, and the addresses of each member
 //! client   02  log time u64  count u32  view u64+u8  since u64  command*
 //!          01  the same without view and since, as in versions 1 and 2 of the disk format; only read
 //! command  00                                                            register a session
@@ -101,10 +102,6 @@ const CLOSE: u8 = 3;
 /// Offsets of `view` and `since` in a client batch.
 const VIEW: usize = 1 + 8 + 4;
 const SINCE: usize = VIEW + 9;
-/// The format versions of a change: without disks, and with them. Each is the [level](crate::level) of the change. A
-/// later program may write others, which this one cannot read.
-const CHANGE_OF_SETTINGS: u16 = 1;
-const CHANGE_OF_DISKS: u16 = 2;
 /// Bytes of a change before its configuration.
 const CHANGE_HEAD: usize = 1 + 2 + 4;
 /// Bytes of a client batch before its first command.
@@ -140,14 +137,18 @@ impl Batch {
     }
 
     /// The entry that ends an epoch, and names the configuration of the next one.
-    pub fn change(Change { epoch, draft, disks }: &Change) -> Self {
-        let version = if disks.is_empty() { CHANGE_OF_SETTINGS } else { CHANGE_OF_DISKS };
+    pub fn change(change: &Change) -> Self {
+        // The version of the format is the level. A later program may write others, which this one cannot read.
+        let level = change.level();
         let mut bytes = Vec::from([CHANGE]);
-        bytes.extend_from_slice(&version.to_le_bytes());
-        bytes.extend_from_slice(&epoch.0.to_le_bytes());
-        let mut bytes = postcard::to_extend(draft, bytes).expect("a configuration encodes");
-        if !disks.is_empty() {
-            bytes = postcard::to_extend(disks, bytes).expect("numbers encode");
+        bytes.extend_from_slice(&(level as u16).to_le_bytes());
+        bytes.extend_from_slice(&change.epoch.0.to_le_bytes());
+        let mut bytes = postcard::to_extend(&change.draft, bytes).expect("a configuration encodes");
+        if level >= level::DISKS {
+            bytes = postcard::to_extend(&change.disks, bytes).expect("numbers encode");
+        }
+        if level >= level::MEMBERS {
+            bytes = postcard::to_extend(&change.addresses, bytes).expect("texts encode");
         }
         Self::from_checked(Bytes::from(bytes))
     }
@@ -407,17 +408,16 @@ fn is_batch(bytes: &[u8]) -> bool {
 #[cold]
 fn read_change(bytes: &[u8]) -> Option<Change> {
     let (head, rest) = bytes.split_at_checked(CHANGE_HEAD)?;
-    let (version, epoch) = (u16::from_le_bytes([head[1], head[2]]), Epoch(read_u32(head, 3)?));
-    let (draft, rest) = postcard::take_from_bytes(rest).ok()?;
-    let disks = match version {
-        CHANGE_OF_SETTINGS if rest.is_empty() => Vec::new(),
-        CHANGE_OF_DISKS => {
-            let (disks, rest) = postcard::take_from_bytes::<Vec<_>>(rest).ok()?;
-            Some(disks).filter(|disks| !disks.is_empty() && rest.is_empty())?
-        }
-        _ => return None,
-    };
-    Some(Change { epoch, draft, disks })
+    let (level, epoch) = (u32::from(u16::from_le_bytes([head[1], head[2]])), Epoch(read_u32(head, 3)?));
+    let (draft, mut rest) = postcard::take_from_bytes(rest).ok()?;
+    let mut change = Change::of_settings(epoch, draft);
+    if level >= level::DISKS {
+        (change.disks, rest) = postcard::take_from_bytes(rest).ok()?;
+    }
+    if level >= level::MEMBERS {
+        (change.addresses, rest) = postcard::take_from_bytes(rest).ok()?;
+    }
+    (rest.is_empty() && change.level() == level).then_some(change)
 }
 
 struct Reader<'a> {
@@ -520,22 +520,23 @@ mod tests {
         assert_eq!((noop.stamp(), noop.len(), noop.is_noop()), (None, 0, true));
     }
 
-    /// A change of settings, and one that names a disk.
-    fn changes() -> [Change; 2] {
+    /// A change of each level.
+    fn changes() -> [Change; 3] {
         let draft = ConfigurationDraft { window: 7, ..Default::default() };
-        [vec![], vec![DiskNonce(9)]].map(|disks| Change { epoch: Epoch(3), draft: draft.clone(), disks })
+        let whole = Change { epoch: Epoch(3), draft, disks: vec![DiskNonce(9)], addresses: vec![Default::default()] };
+        [1, 2, 3].map(|level| whole.clone().at_level(level))
     }
 
     #[test]
     fn a_change_names_its_epoch_and_configuration_and_has_no_commands() {
-        for content in changes() {
+        for (content, level) in changes().into_iter().zip(1..) {
             let change = Batch::decode(Batch::change(&content).bytes().clone()).unwrap();
             assert_eq!(change.changes_to(), Some(content));
             assert_eq!((change.stamp(), change.len(), change.is_noop()), (None, 0, false));
             assert_eq!(change.to_string(), "change to epoch 3");
-            assert_eq!(change.level(), if change.changes_to().unwrap().disks.is_empty() { 1 } else { 2 });
+            assert_eq!(change.level(), level);
             let mut later = change.bytes().to_vec();
-            later[1] += 2;
+            later[1] += 3;
             assert_eq!(Batch::decode(Bytes::from(later)), Err(BadBatch), "of a version that this program lacks");
         }
         assert_eq!(batch().changes_to(), None);
@@ -572,8 +573,8 @@ mod tests {
 
     #[test]
     fn no_prefix_and_no_extension_of_a_batch_is_a_batch() {
-        let [settings, disks] = changes().map(|change| Batch::change(&change));
-        for whole in [batch(), settings, disks, Batch::noop()] {
+        let [settings, disks, members] = changes().map(|change| Batch::change(&change));
+        for whole in [batch(), settings, disks, members, Batch::noop()] {
             let bytes = whole.bytes();
             for end in 0..bytes.len() {
                 assert_eq!(Batch::decode(bytes.slice(..end)), Err(BadBatch), "prefix of {end}");

@@ -5,6 +5,7 @@ use crate::{
     batch::Batch,
     ids::{ClusterId, DiskNonce, Epoch, Index, NodeId, NodeSet},
     level,
+    membership::Addresses,
     quorum::{QuorumError, QuorumSpec, QuorumSystem},
     time::Span,
 };
@@ -129,10 +130,16 @@ pub enum ConfigurationError {
     Lease(Lease),
     /// The application's name is empty or longer than [`APPLICATION_NAME_MAX`]. The value is its length.
     Application(usize),
-    /// A change concerns a setting that stays as it was when the cluster was founded.
-    Fixed,
+    /// A change concerns something that its [level] cannot change.
+    Level,
+    /// A change names another application.
+    OtherApplication,
+    /// A change shortens the session lifetime, which is this value.
+    ShorterTtl(Span),
     /// A change does not name one disk for each member.
     Disks,
+    /// A change does not have valid addresses for each member.
+    Addresses,
 }
 
 /// The shortest session lifetime. A shorter one would end between two keep-alives.
@@ -164,8 +171,13 @@ impl fmt::Display for ConfigurationError {
             ConfigurationError::Application(length) => {
                 write!(f, "an application's name has 1 to {APPLICATION_NAME_MAX} bytes, not {length}")
             }
-            ConfigurationError::Fixed => {
-                f.write_str("only quorum, window, lease and disks can be changed while a cluster runs")
+            ConfigurationError::Level => f.write_str("this kind of change only sets quorum, window, lease and disks"),
+            ConfigurationError::OtherApplication => f.write_str("the application of a cluster never changes"),
+            ConfigurationError::ShorterTtl(ttl) => {
+                write!(f, "session_ttl may only grow, because clients rely on its present value, {ttl}")
+            }
+            ConfigurationError::Addresses => {
+                f.write_str("each member needs addresses of printable ASCII without spaces, 261 characters at most")
             }
             ConfigurationError::Disks => f.write_str("each member needs a disk of its own"),
         }
@@ -188,6 +200,15 @@ impl Default for ConfigurationDraft {
             history_bytes: HISTORY_BYTES,
             application: "kv-store".to_string(),
         }
+    }
+}
+
+impl ConfigurationDraft {
+    /// The lowest [level] of a change from these settings and members to those of `changed`.
+    pub fn level_of_change_to(&self, changed: &ConfigurationDraft) -> u32 {
+        let ConfigurationDraft { quorum, window, lease, .. } = changed.clone();
+        let is_basic = *changed == ConfigurationDraft { quorum, window, lease, ..self.clone() };
+        if is_basic { level::FIRST } else { level::MEMBERS }
     }
 }
 
@@ -218,17 +239,38 @@ impl Configuration {
         Ok(Self { draft, system })
     }
 
-    /// The configuration that a running cluster with this one gets by a change to `draft` and `disks`. Of the settings,
-    /// only the quorum system, the window and the lease may differ. Without disks, those that vote stay the same.
-    pub fn changed_to(&self, draft: ConfigurationDraft, disks: &[DiskNonce]) -> Result<Self, ConfigurationError> {
+    /// The configuration that a running cluster with this one gets by `change`.
+    pub fn changed_by(&self, change: &Change) -> Result<Self, ConfigurationError> {
+        let Change { draft, disks, addresses, .. } = change;
+        let is_complete = addresses.len() == draft.members.len() && addresses.len() == disks.len();
+        if !addresses.is_empty() && !is_complete || !addresses.iter().all(Addresses::are_valid) {
+            return Err(ConfigurationError::Addresses);
+        }
+        self.changed_to(draft.clone(), disks, change.level())
+    }
+
+    /// The configuration that a running cluster with this one gets by changes up to `level`. Without disks, those that
+    /// vote stay the same.
+    pub fn changed_to(
+        &self,
+        draft: ConfigurationDraft,
+        disks: &[DiskNonce],
+        level: u32,
+    ) -> Result<Self, ConfigurationError> {
         let changed = Self::new(draft)?;
         let is_twice = |(place, disk): (usize, &DiskNonce)| disks[..place].contains(disk);
-        if !disks.is_empty() && disks.len() != self.members().len() || disks.iter().enumerate().any(is_twice) {
-            return Err(ConfigurationError::Disks);
+        let stay = disks.is_empty() && changed.members() == self.members();
+        if self.draft.level_of_change_to(&changed.draft) > level {
+            Err(ConfigurationError::Level)
+        } else if !stay && disks.len() != changed.members().len() || disks.iter().enumerate().any(is_twice) {
+            Err(ConfigurationError::Disks)
+        } else if changed.draft.application != self.draft.application {
+            Err(ConfigurationError::OtherApplication)
+        } else if changed.session_ttl() < self.session_ttl() {
+            Err(ConfigurationError::ShorterTtl(self.session_ttl()))
+        } else {
+            Ok(changed)
         }
-        let ConfigurationDraft { quorum, window, lease, .. } = changed.draft.clone();
-        let allowed = ConfigurationDraft { quorum, window, lease, ..self.draft.clone() };
-        if changed.draft == allowed { Ok(changed) } else { Err(ConfigurationError::Fixed) }
     }
 
     /// The settings, with the members in ascending order.
@@ -291,8 +333,14 @@ impl Configuration {
         ClusterId(xxh3_128(&bytes))
     }
 
-    fn encode(&self) -> Vec<u8> {
+    /// The bytes that [`Configuration::genesis_hash`] covers.
+    pub fn encode(&self) -> Vec<u8> {
         postcard::to_allocvec(&self.draft).expect("a configuration encodes")
+    }
+
+    /// The inverse of [`Configuration::encode`]. `None` for bytes that are no valid configuration.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        Self::new(postcard::from_bytes(bytes).ok()?).ok()
     }
 }
 
@@ -304,6 +352,40 @@ pub struct Change {
     pub draft: ConfigurationDraft,
     /// The disk that votes for each member, in their order. Empty if they stay the same.
     pub disks: Vec<DiskNonce>,
+    /// The addresses of each member, in their order. Empty if they stay the same, and then the members do too.
+    pub addresses: Vec<Addresses>,
+}
+
+impl Change {
+    /// A change that leaves the members with their disks and addresses as they are.
+    pub fn of_settings(epoch: Epoch, draft: ConfigurationDraft) -> Self {
+        Self { epoch, draft, disks: Vec::new(), addresses: Vec::new() }
+    }
+
+    /// The lowest [level] of a cluster whose log may hold it.
+    pub fn level(&self) -> u32 {
+        level_with(&self.disks, &self.addresses)
+    }
+
+    /// This change without the parts that `level` does not have.
+    #[must_use]
+    pub fn at_level(mut self, level: u32) -> Self {
+        if level < level::MEMBERS {
+            self.addresses.clear();
+        }
+        if level < level::DISKS {
+            self.disks.clear();
+        }
+        self
+    }
+}
+
+fn level_with(disks: &[DiskNonce], addresses: &[Addresses]) -> u32 {
+    match (disks, addresses) {
+        ([], []) => level::FIRST,
+        (_, []) => level::DISKS,
+        _ => level::MEMBERS,
+    }
 }
 
 /// The configurations that a prefix of the log determines: the one that governs its last index, and the next one if its
@@ -326,12 +408,33 @@ pub struct Stretch {
     pub configuration: Configuration,
     /// The disk that votes for each member, in their order. Empty while these are the disks that founded the cluster.
     pub disks: Vec<DiskNonce>,
+    /// The addresses of each member, in their order. Empty until a change names them.
+    pub addresses: Vec<Addresses>,
 }
 
 impl Stretch {
     /// The stretch with which every log begins.
     pub fn genesis(configuration: Configuration) -> Self {
-        Self { epoch: Epoch::ZERO, first: Index::ZERO.next(), configuration, disks: Vec::new() }
+        Self { epoch: Epoch::ZERO, first: Index::ZERO.next(), configuration, disks: Vec::new(), addresses: Vec::new() }
+    }
+
+    /// The stretch from `first` on that `change` leads to, if the change is valid after this one.
+    fn followed_by(&self, change: Change, first: Index) -> Option<Stretch> {
+        let configuration = self.configuration.changed_by(&change).ok()?;
+        let Change { epoch, disks, addresses, .. } = change;
+        let disks = if disks.is_empty() { self.disks.clone() } else { disks };
+        let addresses = if addresses.is_empty() { self.addresses.clone() } else { addresses };
+        Some(Stretch { epoch, first, configuration, disks, addresses })
+    }
+
+    /// Whether it has everything that `change` names.
+    pub fn is_result_of(&self, change: &Change) -> bool {
+        self.as_change().at_level(change.level()) == *change
+    }
+
+    fn as_change(&self) -> Change {
+        let Self { epoch, configuration, disks, addresses, .. } = self.clone();
+        Change { epoch, draft: configuration.draft, disks, addresses }
     }
 }
 
@@ -354,16 +457,18 @@ impl ConfigurationHistory {
         if let Some(next) = self.next.take_if(|next| next.first <= index) {
             self.current = next;
         }
-        let Stretch { epoch, configuration, disks: before, .. } = &self.current;
         if self.next.is_none()
-            && let Some(Change { epoch: next, draft, disks }) = batch.changes_to()
-            && next == epoch.next()
-            && let Ok(changed) = configuration.changed_to(draft, &disks)
+            && let Some(change) = batch.changes_to()
+            && change.epoch == self.current.epoch.next()
         {
-            let first = index.plus(configuration.window());
-            let disks = if disks.is_empty() { before.clone() } else { disks };
-            self.next = Some(Stretch { epoch: next, first, configuration: changed, disks });
+            self.next = self.current.followed_by(change, index.plus(self.current.configuration.window()));
         }
+    }
+
+    /// The configuration of the epoch that begins right after `last`, the last index of the prefix, if one does.
+    #[inline]
+    pub fn beginning_after(&self, last: Index) -> Option<&Configuration> {
+        self.next.as_ref().filter(|next| next.first == last.next()).map(|next| &next.configuration)
     }
 
     /// The stretch to which the index after the prefix belongs. `last` is the last index of the prefix.
@@ -382,10 +487,7 @@ impl ConfigurationHistory {
     /// The content for a snapshot: each configuration with its first index.
     pub fn parts(&self) -> Vec<(Index, Change)> {
         let stretches = [Some(&self.current), self.next.as_ref()].into_iter().flatten();
-        let parts = stretches.map(|Stretch { epoch, first, configuration, disks }| {
-            (*first, Change { epoch: *epoch, draft: configuration.draft().clone(), disks: disks.clone() })
-        });
-        parts.collect()
+        stretches.map(|stretch| (stretch.first, stretch.as_change())).collect()
     }
 
     /// The latest configuration that the prefix determines.
@@ -393,10 +495,10 @@ impl ConfigurationHistory {
         &self.next.as_ref().unwrap_or(&self.current).configuration
     }
 
-    /// The [level] of the cluster: once a change has named disks, all later epochs do.
+    /// The [level] of the cluster: once a change has named disks or addresses, all later epochs do.
     pub fn level(&self) -> u32 {
         let latest = self.next.as_ref().unwrap_or(&self.current);
-        if latest.disks.is_empty() { level::FIRST } else { level::NEWEST }
+        level_with(&latest.disks, &latest.addresses)
     }
 
     /// The history of another cluster that was founded with the latest configuration in these parts.
@@ -407,13 +509,10 @@ impl ConfigurationHistory {
 
     /// The history with these parts, if the cluster with the first configuration `genesis` can have it.
     pub fn from_parts(genesis: &Configuration, parts: Vec<(Index, Change)>) -> Option<ConfigurationHistory> {
-        let mut stretches = parts.into_iter().map(|(first, Change { epoch, draft, disks })| {
-            let configuration = if epoch == Epoch::ZERO {
-                (first == Index(1) && draft == *genesis.draft() && disks.is_empty()).then(|| genesis.clone())
-            } else {
-                genesis.changed_to(draft, &disks).ok()
-            };
-            Some(Stretch { epoch, first, configuration: configuration?, disks })
+        let genesis = Stretch::genesis(genesis.clone());
+        let mut stretches = parts.into_iter().map(|(first, change)| match change.epoch {
+            Epoch::ZERO => (first == genesis.first && change == genesis.as_change()).then(|| genesis.clone()),
+            _ => genesis.followed_by(change, first),
         });
         let current = stretches.next()??;
         let next = stretches.next().map_or(Some(None), |next| next.map(Some))?;
@@ -474,9 +573,8 @@ mod tests {
         let mut history = ConfigurationHistory::new(Configuration::new(draft(4)).unwrap());
         for index in 1..=length {
             let change = changes.iter().find(|(at, ..)| *at == index);
-            let batch = change.map(|(_, epoch, window)| {
-                Batch::change(&Change { epoch: Epoch(*epoch), draft: draft(*window), disks: vec![] })
-            });
+            let batch =
+                change.map(|(_, epoch, window)| Batch::change(&Change::of_settings(Epoch(*epoch), draft(*window))));
             history.see(Index(index), &batch.unwrap_or(Batch::noop()));
         }
         history
@@ -508,13 +606,13 @@ mod tests {
         let genesis = Configuration::new(ConfigurationDraft::default()).unwrap();
         let error = |draft, disks: &[u128]| {
             let disks: Vec<DiskNonce> = disks.iter().copied().map(DiskNonce).collect();
-            genesis.changed_to(draft, &disks).unwrap_err().to_string()
+            genesis.changed_to(draft, &disks, level::DISKS).unwrap_err().to_string()
         };
-        assert!(error(ConfigurationDraft { history_bytes: 1, ..Default::default() }, &[]).contains("only quorum"));
+        assert!(error(ConfigurationDraft { history_bytes: 1, ..Default::default() }, &[]).contains("only sets quorum"));
         assert!(error(ConfigurationDraft { window: 0, ..Default::default() }, &[1]).contains("window 0"));
         assert!(error(ConfigurationDraft::default(), &[1, 2]).contains("each member needs a disk"));
         let parts = |draft| {
-            let change = Change { epoch: Epoch::ZERO, draft, disks: vec![] };
+            let change = Change::of_settings(Epoch::ZERO, draft);
             ConfigurationHistory::from_parts(&genesis, vec![(Index(1), change)])
         };
         assert!(parts(ConfigurationDraft::default()).is_some());
@@ -528,11 +626,30 @@ mod tests {
             let last = history.ahead(Index(u64::MAX - 1)).first.0 + 9 * epoch;
             let disks = disks.into_iter().map(DiskNonce).collect();
             let draft = ConfigurationDraft { window: 4, ..Default::default() };
-            history.see(Index(last), &Batch::change(&Change { epoch: Epoch(epoch as u32), draft, disks }));
+            history
+                .see(Index(last), &Batch::change(&Change { disks, ..Change::of_settings(Epoch(epoch as u32), draft) }));
             let expected: Vec<DiskNonce> = expected.into_iter().map(DiskNonce).collect();
             let level = if epoch > 1 { 2 } else { 1 };
             assert_eq!((&history.ahead(Index(last + 3)).disks, history.level()), (&expected, level));
         }
+    }
+
+    #[test]
+    fn other_members_need_disks_and_addresses_and_keep_them_through_later_changes() {
+        let mut history = history(&[], 4);
+        let draft = ConfigurationDraft { members: vec![NodeId(3), NodeId(5)], window: 4, ..Default::default() };
+        let (disks, addresses) = (vec![DiskNonce(3), DiskNonce(5)], vec![Addresses::default(); 2]);
+        let change = Change { epoch: Epoch(1), draft: draft.clone(), disks, addresses };
+        let error = |change: Change| history.latest().changed_by(&change).unwrap_err();
+        assert_eq!(error(change.clone().at_level(level::DISKS)), ConfigurationError::Level);
+        assert_eq!(error(Change { disks: vec![], ..change.clone() }), ConfigurationError::Addresses);
+        let dummy = ConfigurationDraft { application: "dummy".to_string(), ..draft.clone() };
+        assert_eq!(error(Change { draft: dummy, ..change.clone() }), ConfigurationError::OtherApplication);
+        let genesis = history.latest().clone();
+        history.see(Index(5), &Batch::change(&change));
+        history.see(Index(9), &Batch::change(&Change::of_settings(Epoch(2), draft)));
+        assert!(history.ahead(Index(12)).is_result_of(&Change { epoch: Epoch(2), ..change }));
+        assert_eq!(ConfigurationHistory::from_parts(&genesis, history.parts()), Some(history));
     }
 
     #[test]

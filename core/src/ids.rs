@@ -4,7 +4,7 @@
 use core::{fmt, num::ParseIntError, str::FromStr};
 use serde::{Deserialize, Serialize};
 
-/// The id of a member, from 0 to 63. Ids are never reused, not even after a disk is replaced.
+/// The id of a member, from 0 to 63. A change of the configuration may give it to another disk.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "u8")]
 pub struct NodeId(pub u8);

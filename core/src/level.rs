@@ -4,6 +4,7 @@
 //! | ---: | ---: | --- |
 //! | 1 | 4 | changes of quorum system, window and lease |
 //! | 2 | 5 | changes that name the disks that vote |
+//! | 3 | 6 | changes of the members, of their addresses, and of the other settings |
 //!
 //! A leader proposes an entry of a higher level only if every member that it knows runs a program that supports it. The
 //! first such entry raises the level of the cluster for good. Until then each member can go back to the older program.
@@ -19,8 +20,12 @@
 
 /// The level of a cluster whose log holds no entry of a higher one.
 pub const FIRST: u32 = 1;
+/// The level at which changes name the disks that vote.
+pub const DISKS: u32 = 2;
+/// The level at which changes name the members with their addresses.
+pub const MEMBERS: u32 = 3;
 /// The highest level that this program supports.
-pub const NEWEST: u32 = 2;
+pub const NEWEST: u32 = MEMBERS;
 
 /// The first protocol version of programs that support `level`.
 pub(crate) fn protocol(level: u32) -> u16 {

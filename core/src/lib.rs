@@ -78,6 +78,7 @@ pub mod ids;
 pub mod interface;
 pub mod journal;
 pub mod level;
+pub mod membership;
 pub mod message;
 pub mod node;
 pub mod options;

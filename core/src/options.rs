@@ -2,11 +2,7 @@
 //! them. Cluster-wide settings are in [`crate::configuration`].
 
 use crate::{
-    configuration::Configuration,
-    ids::NodeId,
-    level,
-    message::{Launch, is_address},
-    quorum::MEMBERS_MAX,
+    configuration::Configuration, ids::NodeId, level, membership::Addresses, message::Launch, quorum::MEMBERS_MAX,
     time::Span,
 };
 use alloc::{boxed::Box, collections::BTreeMap, format, string::String};
@@ -86,8 +82,9 @@ pub struct Options {
     pub level: u32,
     /// The layout of the journal's files.
     pub journal: JournalOptions,
-    /// The client addresses of the members. This node only passes them on to clients.
-    pub client_addresses: BTreeMap<NodeId, String>,
+    /// The addresses of the members, this one included. Once a change of the configuration names addresses, those
+    /// count first. This node only passes them on.
+    pub addresses: BTreeMap<NodeId, Addresses>,
     /// How this node was started, if the driver provides it. Other members get it, and show it to operators.
     pub launch: Option<Box<Launch>>,
 }
@@ -219,7 +216,7 @@ impl Default for Options {
             snapshot_block: 256 << 10,
             level: level::NEWEST,
             journal: JournalOptions::default(),
-            client_addresses: BTreeMap::new(),
+            addresses: BTreeMap::new(),
             launch: None,
         }
     }
@@ -277,7 +274,7 @@ impl Options {
                 (64..=SNAPSHOT_BLOCK_MAX).contains(&self.snapshot_block),
                 "must be from 64 bytes to 512 KiB",
             ),
-            ("level", (level::FIRST..=level::NEWEST).contains(&self.level), "must be 1 or 2"),
+            ("level", (level::FIRST..=level::NEWEST).contains(&self.level), "must be 1, 2 or 3"),
             ("journal.segment_records", self.journal.segment_records >= 4, "must be at least 4"),
             ("journal.segment_records", self.journal.segment_records <= 1 << 24, "must be at most 16777216"),
             (
@@ -288,7 +285,7 @@ impl Options {
             ("journal.segment_bytes", self.journal.segment_bytes <= 4 << 30, "must be at most 4 GiB"),
             (
                 "client",
-                self.client_addresses.len() <= MEMBERS_MAX && self.client_addresses.values().all(|at| is_address(at)),
+                self.addresses.len() <= MEMBERS_MAX && self.addresses.values().all(Addresses::are_valid),
                 "must be of at most 16 members, each printable ASCII without spaces, 261 characters at the longest",
             ),
             (

@@ -212,7 +212,7 @@ impl<S: Service> Recovery<S> {
             }
         };
         machine.apply(index, &batch, &mut vec![], &mut vec![]);
-        history.see(index, &batch);
+        machine.follow(history, &batch);
         Some((index, batch.digest()))
     }
 

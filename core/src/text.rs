@@ -10,7 +10,7 @@ use crate::{
     journal::{Extent, Fact, SnapshotSeal, extents},
     message::{
         ClientRequest, ClientResponse, DurableSnapshot, ForwardOutcome, Hello, PeerMessage, Promise, PromiseEntry,
-        RequestKey, Unknown,
+        RequestKey, Standing, Unknown,
     },
 };
 use core::fmt::{Debug, Display, Formatter, Result};
@@ -174,7 +174,15 @@ impl<P: Display> Display for PeerMessage<P> {
             }
             PeerMessage::Diverged { index, state_hash } => write!(f, "Diverged {index} state={state_hash:016x}"),
             PeerMessage::Launched(launch) => write!(f, "Launched machine={}", launch.machine),
+            PeerMessage::Standing(standing) => Display::fmt(standing, f),
         }
+    }
+}
+
+impl Display for Standing {
+    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
+        write!(f, "Standing epoch={} commit={}", self.epoch, self.commit_index)?;
+        flag(f, "wants_vote", self.wants_vote)
     }
 }
 
@@ -282,7 +290,12 @@ impl<P: AsRef<[u8]>> Display for ClientRequest<P> {
             ClientRequest::Configuration { tag } => write!(f, "Configuration tag={tag}"),
             ClientRequest::Change { tag, epoch, .. } => write!(f, "Change tag={tag} epoch={epoch}"),
             ClientRequest::Voters { tag } => write!(f, "Voters tag={tag}"),
-            ClientRequest::ChangeVoters { tag, change } => write!(f, "ChangeVoters tag={tag} epoch={}", change.epoch),
+            ClientRequest::ChangeVoters { tag, epoch, .. } => write!(f, "ChangeVoters tag={tag} epoch={epoch}"),
+            ClientRequest::Roster { tag } => write!(f, "Roster tag={tag}"),
+            ClientRequest::ChangeMembers { tag, change, force } => {
+                write!(f, "ChangeMembers tag={tag} epoch={} members={:?}", change.epoch, change.draft.members)?;
+                flag(f, "force", *force)
+            }
             ClientRequest::Transfer { tag, to } => {
                 write!(f, "Transfer tag={tag}")?;
                 option(f, "to", *to)
@@ -316,6 +329,7 @@ impl<P: AsRef<[u8]>> Display for ClientResponse<P> {
                 write!(f, "Configuration tag={tag} epoch={}", configuration.epoch)
             }
             ClientResponse::Voters { tag, voters } => write!(f, "Voters tag={tag} epoch={}", voters.in_force.epoch),
+            ClientResponse::Roster { tag, roster } => write!(f, "Roster tag={tag} epoch={}", roster.in_force.epoch),
             ClientResponse::Read { tag, revision, payload } => {
                 write!(f, "Read tag={tag} revision={revision} bytes={}", payload.as_ref().len())
             }

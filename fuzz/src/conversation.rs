@@ -230,8 +230,9 @@ fn asking() -> Vec<u8> {
     let (sequence, acked) = (Sequence(3), Sequence(2));
     let founded = config(0, MEMBERS, Seal::Lazy).configuration;
     let draft = Box::new(ConfigurationDraft { window: 2, ..founded.draft().clone() });
-    let disks = (1..=founded.members().len() as u128).map(DiskNonce).collect();
-    let change = Change { epoch: Epoch(1), draft: (*draft).clone(), disks };
+    let disks: Vec<DiskNonce> = (1..=founded.members().len() as u128).map(DiskNonce).collect();
+    let addresses = vec![Default::default(); disks.len()];
+    let change = Change { epoch: Epoch(1), draft: (*draft).clone(), disks: disks.clone(), addresses };
     let requests = [
         ClientRequest::Hello { tag: 1 },
         ClientRequest::Register { tag: 2 },
@@ -250,9 +251,11 @@ fn asking() -> Vec<u8> {
         ClientRequest::Transfer { tag: 11, to: None },
         ClientRequest::Report { tag: 12 },
         ClientRequest::Configuration { tag: 14 },
-        ClientRequest::Change { tag: 15, epoch: Epoch(1), draft },
+        ClientRequest::Change { tag: 15, epoch: Epoch(1), draft: draft.clone() },
         ClientRequest::Voters { tag: 16 },
-        ClientRequest::ChangeVoters { tag: 17, change: Box::new(change) },
+        ClientRequest::ChangeVoters { tag: 17, epoch: Epoch(1), draft, disks },
+        ClientRequest::Roster { tag: 18 },
+        ClientRequest::ChangeMembers { tag: 19, change: Box::new(change), force: false },
     ];
     let mut asking = vec![0];
     for request in requests {

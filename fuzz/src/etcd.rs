@@ -28,7 +28,7 @@ const TURNS_MAX: usize = 100;
 
 /// Whatever arrives, the gateway never panics, and comes to rest.
 pub fn etcd_connection(bytes: &[u8]) {
-    let (mut gateway, mut store) = (Gateway::new(Vec::new(), Limits::default()), Store::new(StoreLimits::default()));
+    let (mut gateway, mut store) = (Gateway::new("http", Limits::default()), Store::new(StoreLimits::default()));
     gateway.connect(CONNECTION);
     gateway.receive(CONNECTION, bytes);
     for turn in 0..TURNS_MAX {

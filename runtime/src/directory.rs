@@ -4,6 +4,7 @@
 //! LOCK                      locked (flock) by the process that uses the directory; holds its pid
 //! identity                  the identity slots
 //! identity.new              the same while a directory is being formatted
+//! genesis                   the configuration that the cluster was founded with; the identity has its hash
 //! FORGETFUL                 its node kept no journal, so the directory must not be used again
 //! JOINING                   the disk has joined a running cluster, and has not voted yet
 //! log/00000001.seg          segments of the journal
@@ -25,9 +26,11 @@ pub(crate) use folder::Folder;
 
 use formatting::Step;
 use ios_core::{
+    configuration::Configuration,
     ids::NodeId,
     interface::{DiskError, FileId, ReadDisk},
     journal::{Identity, identity_of, is_unfinished},
+    recover::identity_in,
 };
 use rustix::{
     fs::{FlockOperation, OFlags, flock},
@@ -45,6 +48,7 @@ use std::{
 
 const LOCK: &str = "LOCK";
 const IDENTITY: &str = "identity";
+const GENESIS: &str = "genesis";
 const LOG: &str = "log";
 const SNAPSHOTS: &str = "snap";
 const FORGETFUL: &str = "FORGETFUL";
@@ -178,6 +182,29 @@ impl Directory {
             .and_then(|mark| mark.sync_all())
             .and_then(|()| self.folder.handle().sync_all())
             .map_err(unusable(&path, "make"))
+    }
+
+    /// The first configuration of this directory's cluster. Once that is founded, the directory decides, so that
+    /// `configured` may list the present members and settings. Only the application must be the same.
+    pub fn genesis(&mut self, configured: &Configuration) -> Configuration {
+        let identity = identity_in(self).ok().filter(|identity| identity.founded.is_some());
+        let is_own = |recorded: &Configuration| {
+            let has_hash = identity.is_some_and(|identity| identity.has_genesis(recorded.genesis_hash()));
+            has_hash && recorded.draft().application == configured.draft().application
+        };
+        self.recorded_genesis().filter(is_own).unwrap_or_else(|| configured.clone())
+    }
+
+    /// Records the first configuration, unless the directory has it. A write that is cut off counts as none.
+    pub fn record_genesis(&self, genesis: &Configuration) -> Result<(), DirectoryError> {
+        if self.recorded_genesis().as_ref() == Some(genesis) {
+            return Ok(());
+        }
+        perform([Step::Write(self.path.join(GENESIS), genesis.encode()), Step::Sync(self.path.clone())])
+    }
+
+    fn recorded_genesis(&self) -> Option<Configuration> {
+        Configuration::decode(&retry_on_shortage(|| fs::read(self.path.join(GENESIS))).ok()?)
     }
 
     /// Creates the directory if necessary and locks it, to be followed by [`Directory::format`]. Refuses it unless it
@@ -403,7 +430,7 @@ fn survey(path: &Path) -> Result<Survey, DirectoryError> {
     let was_interrupted = names.iter().any(|name| name == formatting::UNFINISHED);
     used.take_if(|file| was_interrupted && file.starts_with(SNAPSHOTS));
     // The root of a file system contains `lost+found`.
-    let ours = [LOCK, LOG, SNAPSHOTS, JOINING, formatting::UNFINISHED, "lost+found"];
+    let ours = [LOCK, GENESIS, LOG, SNAPSHOTS, JOINING, formatting::UNFINISHED, "lost+found"];
     let stranger = names.into_iter().find(|name| !ours.contains(&name.as_str()));
     // Segments without an identity mean a damaged node, not a blank directory.
     Ok(stranger.or(used).map_or(Survey::Blank, Survey::Foreign))

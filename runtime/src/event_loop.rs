@@ -165,6 +165,7 @@ impl<S: Service> EventLoop<S> {
     /// Runs until the node stops, fences itself, or polling fails.
     pub(crate) fn run(&mut self) -> End {
         let mut events = Events::with_capacity(EVENTS);
+        self.follow_members();
         loop {
             if !self.state.polled
                 && let Err(error) = self.wait(&mut events)
@@ -185,6 +186,14 @@ impl<S: Service> EventLoop<S> {
                 Err(error) => return End::Poll(error),
             }
         }
+    }
+
+    /// Takes the members and their addresses from the node.
+    #[cold]
+    fn follow_members(&mut self) {
+        let members = self.node.addresses().into_iter().map(|(id, addresses)| (id, addresses.peer)).collect();
+        self.peers.follow(self.clock.now(), &members, self.node.votes());
+        self.host_info.peers = members.into_iter().filter_map(|(id, peer)| Some((id, peer?))).collect();
     }
 
     fn wait(&mut self, events: &mut Events) -> io::Result<()> {
@@ -363,6 +372,7 @@ impl<S: Service> EventLoop<S> {
     fn queue_outputs(&mut self, now: Time) -> Option<End> {
         let LoopState { inputs, out, operations, encoder, begun, unsendable, .. } = &mut self.state;
         let mut log_error = |error: &FrameError| log_unsendable(now, unsendable, error);
+        let mut has_other_members = false;
         for output in out.drain(..) {
             match output {
                 Output::Send { to, message } => {
@@ -405,6 +415,7 @@ impl<S: Service> EventLoop<S> {
                     match note {
                         Note::Slow { .. } => self.slow.log_requests(*begun, now, &note),
                         Note::Promised { .. } => self.host_info.record_view(now),
+                        Note::Entered { .. } | Note::Installed { .. } => has_other_members = true,
                         _ => {}
                     }
                 }
@@ -413,6 +424,9 @@ impl<S: Service> EventLoop<S> {
             }
         }
         self.slow.log_step(*begun, now);
+        if has_other_members {
+            self.follow_members();
+        }
         None
     }
 

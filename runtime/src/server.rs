@@ -27,11 +27,11 @@ use crate::{
 use ios_core::{
     Node, NodeConfig, OpenError,
     backup::Restoration,
-    configuration::Configuration,
+    configuration::{Configuration, ConfigurationDraft},
     ids::{DiskNonce, NodeId},
     interface::{DiskAction, DiskResult, FileId},
     journal,
-    message::Founded,
+    membership::Roster,
     options::{self, Options},
     service::{self, Application, Service},
 };
@@ -55,12 +55,12 @@ use std::{
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ServerConfig {
     pub node: NodeId,
-    /// The cluster's first configuration.
+    /// The configuration with which to found the cluster. Afterwards the data directory decides.
     pub configuration: Configuration,
     /// The options of the node.
     pub options: Options,
-    /// The peer address of every member, this one included, as `host:port`. Names are resolved for every connection
-    /// attempt.
+    /// The peer address of every member, this one included, as `host:port`. They are tried besides those that a change
+    /// of the configuration has named. Names are resolved for every connection attempt.
     pub peers: BTreeMap<NodeId, String>,
     /// The address to listen on for peers, as `host:port`, if it differs from this member's address in `peers`.
     pub listen_peers: Option<String>,
@@ -291,10 +291,23 @@ fn open_node<S: Service>(
         node = %config.node, peers = %ports.peers.address, clients = %ports.clients.address,
         data = %config.data.display(), "starting"
     );
-    let node_config =
-        NodeConfig { node: config.node, configuration: config.configuration.clone(), options: config.options.clone() };
+    let genesis = directory.genesis(&config.configuration);
+    let node_config = NodeConfig { node: config.node, configuration: genesis.clone(), options: config.options.clone() };
     let node = Node::open(node_config, service, seed, clock.now(), directory);
     let node = node.map_err(|error| ServerError::Open { data: config.data.clone(), error })?;
+    if let Err(error) = directory.record_genesis(&genesis) {
+        tracing::warn!(%error, "until the next start, do not change [cluster] or [[member]] in the configuration file");
+    }
+    let has_settings = |other: &Configuration| {
+        let members = other.members().to_vec();
+        *other.draft() == ConfigurationDraft { members, ..config.configuration.draft().clone() }
+    };
+    if !has_settings(&genesis) && !has_settings(node.configuration()) {
+        tracing::warn!(
+            "the settings in [cluster] are not in force: they only found a cluster. See `ios cluster show`, and change \
+             them with `ios cluster set`"
+        );
+    }
     Ok((node, ports))
 }
 
@@ -306,18 +319,28 @@ pub fn format(data: &Path, node: NodeId, configuration: &Configuration) -> Resul
     perform(&directory, None, journal::format(node, nonce, configuration))
 }
 
-/// Like [`format()`], for a disk that joins the running cluster with this founding.
+/// Like [`format()`], for a disk that joins the running cluster with this roster. `configured` must name the same
+/// application.
 pub fn format_to_join(
     data: &Path,
     node: NodeId,
-    configuration: &Configuration,
-    founded: Founded,
+    configured: &Configuration,
+    roster: &Roster,
 ) -> Result<(), ServerError> {
-    let (genesis, random) = (founded.genesis, random().map_err(system("draw a random number"))?);
-    let other = || io::Error::other("it was founded with other members or settings; use the ios.toml of its members");
-    let actions = journal::format_to_join(node, random, configuration, founded).ok_or_else(other);
-    let actions = actions.map_err(system("join the cluster"))?;
-    let directory = Directory::make(data, node, genesis).map_err(ServerError::Directory)?;
+    let refused = |why: String| system("join the cluster")(io::Error::other(why));
+    let genesis = Configuration::new(roster.genesis.clone()).map_err(|error| refused(error.to_string()))?;
+    let (theirs, ours) = (&genesis.draft().application, &configured.draft().application);
+    if theirs != ours {
+        return Err(refused(format!(
+            "it runs the application {theirs}, and not {ours}; use the ios.toml of its members"
+        )));
+    }
+    let founded = roster.founded.clone().ok_or_else(|| refused("it has never been complete".to_owned()))?;
+    let (hash, random) = (founded.genesis, random().map_err(system("draw a random number"))?);
+    let actions = journal::format_to_join(node, random, &genesis, founded);
+    let actions = actions.ok_or_else(|| refused("it reports a first configuration that is not its own".to_owned()))?;
+    let directory = Directory::make(data, node, hash).map_err(ServerError::Directory)?;
+    directory.record_genesis(&genesis).map_err(ServerError::Directory)?;
     directory.begin_joining().map_err(ServerError::Directory)?;
     perform(&directory, None, actions)
 }

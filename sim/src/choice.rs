@@ -69,6 +69,8 @@ pub enum Stream {
     Transfer,
     /// Whether a member starts with an older program.
     Program,
+    /// Whether an operator forces a change.
+    Force,
 }
 
 /// Makes the random choices of one run. It has no state: the same question gets the same answer.

@@ -111,6 +111,10 @@ marks! {
     NewDiskVotes = "new_disk_votes",
     /// A cluster is rebuilt from a part of its disks, which contains a phase 1 quorum.
     Rebuilt = "rebuilt",
+    /// A member that was removed stops.
+    MemberLeft = "member_left",
+    /// None of the disks that founded a cluster of several members is left in it.
+    AllFoundersLeft = "all_founders_left",
 }
 
 /// Marks a situation as reached if the condition holds.

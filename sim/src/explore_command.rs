@@ -4,7 +4,7 @@ use crate::{CUT_SHORT, EXPECTED, VIOLATED, print, run_command::duration};
 use clap::Args;
 use sim::{
     explore::{Bounds, Explored, Limits, Program, Replayed, Setup, Trail, Verdict, explore, parsed},
-    scenario::Expect,
+    scenario::{Cluster, Expect},
 };
 use std::{path::PathBuf, time::Duration};
 
@@ -24,8 +24,11 @@ pub struct ExploreArgs {
     /// Maximum number of crashes, of all members together: 0 or 1
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u8).range(..=1))]
     crashes: u8,
-    /// Search the set-ups of the gate: 3 views without a crash, then 2 views with one
-    #[arg(long, conflicts_with_all = ["views", "indexes", "crashes", "cluster"])]
+    /// Replace the last member by a new one at index 1, with window 1. --indexes then counts the entries after that
+    #[arg(long, conflicts_with = "crashes")]
+    change: bool,
+    /// Search the set-ups of the gate: 3 views without a crash, 2 views with one, then 1 view with a change
+    #[arg(long, conflicts_with_all = ["views", "indexes", "crashes", "change", "cluster"])]
     gate: bool,
     /// Settings of the cluster, as in a scenario file, for example "nodes=5 quorum=fixed:1 delegate=1"
     #[arg(long, value_name = "SETTINGS", default_value = "nodes=3")]
@@ -47,8 +50,12 @@ pub struct ExploreArgs {
     replay: Option<PathBuf>,
 }
 
-/// The bounds that the gate searches completely.
-const GATE: [Bounds; 2] = [Bounds { views: 3, indexes: 1, crashes: 0 }, Bounds { views: 2, indexes: 1, crashes: 1 }];
+/// The bounds that the gate searches completely, and whether a member is replaced.
+const GATE: [(Bounds, bool); 3] = [
+    (Bounds { views: 3, indexes: 1, crashes: 0 }, false),
+    (Bounds { views: 2, indexes: 1, crashes: 1 }, false),
+    (Bounds { views: 1, indexes: 1, crashes: 0 }, true),
+];
 
 /// Executes the command. Returns the exit code.
 pub fn run(args: &ExploreArgs) -> Result<u8, String> {
@@ -57,9 +64,12 @@ pub fn run(args: &ExploreArgs) -> Result<u8, String> {
         None => {
             let cluster = parsed(&format!("cluster {}", args.cluster))?.cluster;
             let asked = Bounds { views: args.views, indexes: args.indexes, crashes: args.crashes };
-            let bounds = if args.gate { GATE.to_vec() } else { Vec::from([asked]) };
-            let setups = bounds.into_iter().flat_map(|bounds| Setup::all(&cluster, &Program::default(), bounds));
-            let setups: Vec<Setup> = setups.collect();
+            let asked = if args.gate { GATE.to_vec() } else { Vec::from([(asked, args.change)]) };
+            let setups: Vec<Setup> =
+                asked.into_iter().flat_map(|(bounds, change)| setups(&cluster, bounds, change)).collect();
+            if setups.is_empty() {
+                return Err("a change needs a leader; allow at least one election with --views".into());
+            }
             let limit = args.limit.map(|limit| limit / setups.len() as u32);
             let mut code = EXPECTED;
             for setup in setups {
@@ -71,6 +81,14 @@ pub fn run(args: &ExploreArgs) -> Result<u8, String> {
             Ok(code)
         }
     }
+}
+
+fn setups(cluster: &Cluster, bounds: Bounds, change: bool) -> Vec<Setup> {
+    if !change {
+        return Setup::all(cluster, &Program::default(), bounds);
+    }
+    let cluster = Cluster { nodes: cluster.nodes + 1, spares: 1, window: 1, ..cluster.clone() };
+    Setup::all(&cluster, &Program::default(), Bounds { indexes: bounds.indexes.saturating_add(1), ..bounds })
 }
 
 fn search(args: &ExploreArgs, setup: &Setup, time: Option<Duration>) -> Result<u8, String> {

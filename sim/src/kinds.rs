@@ -43,7 +43,7 @@ kinds! {
     PeerMessage {
         Hello Refused PreVote PreVoteReply Prepare Promise Reject Accept Accepted Chosen Heartbeat HeartbeatAck Fetch
         Entries Delegate Forward Forwarded HighWaterAsk HighWater Transfer SnapshotAsk SnapshotOffer SnapshotAck
-        SnapshotChunk Diverged Released ReadIndexAsk ReadIndex Launched
+        SnapshotChunk Diverged Released ReadIndexAsk ReadIndex Launched Standing
     };
     ForwardOutcome { Placed Refused };
     // Members of simulated clusters have the same configuration and compatible programs, and an empty disk starts only
@@ -51,11 +51,12 @@ kinds! {
     LinkRefusal { Incarnation } never { Version Genesis Cluster Stranger Disk Taken };
     ClientRequest {
         Hello Register Write KeepAlive Close Read Status Members ParticipantRead StaleRead Suggest Transfer Report Watch
-        WatchCredit Unwatch Snapshot SnapshotBlock Configuration Change ChangeVoters
-    } never { Voters };
+        WatchCredit Unwatch Snapshot SnapshotBlock Configuration Change Voters ChangeVoters Roster ChangeMembers
+    };
     ClientResponse {
         Welcome Registered Written Done Read Refused Status Members Report Events Snapshot SnapshotBlock Configuration
-    } never { Voters };
+        Voters Roster
+    };
     Refusal {
         NotLeader NotReady Overloaded Invalid TooLarge Deposed Expired Stale NotServed NoTransfer NoStorage Compacted
         NoChange
@@ -74,7 +75,7 @@ kinds! {
         NotRunning Unverified Unasked OldView NotProposed Duplicate OtherLife Incomplete Leased
     } never { Stranger Impostor OutOfRange UnknownOp };
     // A leader stops itself for its state only if no majority can agree with it.
-    Fault { Disk Refused } never { Divergence State };
+    Fault { Disk Refused Removed } never { Divergence State };
     QuorumSpec { Majority NonStrictMajority AllIn OneIn Fixed Weighted Grid Explicit };
     Thrifty { Off On Auto };
     Delegate { None Rotate Forwarder };

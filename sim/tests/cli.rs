@@ -299,7 +299,7 @@ fn an_exploration_is_complete_and_its_steps_are_replayed_and_drawn() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
     check(folder, &["explore", "--views", "1"], 0, "complete: ");
-    check(folder, &["explore", "--cluster", "nodes=9"], 2, "1 to 5 members");
+    check(folder, &["explore", "--cluster", "nodes=9"], 2, "1 to 5 machines");
     let steps = "ios-exploration 1\nexpect ok\nstand 1.n0\ndeliver n0>n1 Prepare view=1.n0 index=1\n";
     std::fs::write(folder.join("a.steps"), steps).unwrap();
     check(folder, &["explore", "--replay", "a.steps"], 0, "a.steps: as expected");

@@ -21,6 +21,7 @@ use runtime::{
 };
 use rustix::process::{Pid, Signal, kill_process};
 use std::{
+    cmp::Ordering,
     ffi::OsString,
     fs,
     net::{Ipv4Addr, SocketAddr},
@@ -31,6 +32,8 @@ use std::{
 
 const PEER_PORT: u16 = 7100;
 const CLIENT_PORT: u16 = 7200;
+/// Nobody listens here.
+const CLOSED_PORT: u16 = 7300;
 /// Time limit for the status of a member.
 const ASK_WITHIN: Span = Span::millis(500);
 /// Small segments and frequent snapshots, so that a short run uses many of both.
@@ -84,10 +87,11 @@ impl Members {
         let mut all = Vec::new();
         for id in 0..ips.len() {
             let config = root.join(format!("n{id}.toml"));
-            // Members only connect to lower ids, so the others need no relay address.
-            let peer_address = |peer: usize| match peer < id {
-                true => relay.address(id as u8, peer as u8),
-                false => SocketAddr::from((ips[peer], PEER_PORT)),
+            // A member that knew where a higher id listens would connect there past the relay.
+            let peer_address = |peer: usize| match peer.cmp(&id) {
+                Ordering::Less => relay.address(id as u8, peer as u8),
+                Ordering::Equal => SocketAddr::from((ips[peer], PEER_PORT)),
+                Ordering::Greater => SocketAddr::from((ips[peer], CLOSED_PORT)),
             };
             write(&config, &configuration(ips.len(), peer_address, client))?;
             let data = root.join(format!("n{id}"));

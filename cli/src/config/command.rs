@@ -204,7 +204,7 @@ impl Example {
         let mut text = format!(
             "# One file for all members. Missing settings have their defaults; `ios config show` prints all settings.\n\
              \n\
-             [cluster]                       # the same for all members; fixed when the cluster is first started\n\
+             [cluster]                       # the same for all members; later changed with `ios cluster set`\n\
              quorum = \"{quorum}\"             # `ios quorum {quorum} -n {nodes}` prints what it survives\n\
              \n\
              [node]                          # settings of each member\n\

@@ -4,7 +4,7 @@ use super::{
     document::{ConfigError, Document, Section},
     values::{TomlValue, quoted},
 };
-use ios_core::{ids::NodeId, message};
+use ios_core::{ids::NodeId, membership::Addresses, message};
 use std::{collections::BTreeMap, net::SocketAddr};
 use toml::de::DeValue;
 
@@ -135,11 +135,14 @@ pub fn check_listen(member: &Member) -> Result<(), String> {
     Ok(())
 }
 
-/// The addresses that members send to clients. Nobody can connect to a wildcard address such as 0.0.0.0, so those are
-/// left out.
-pub fn client_addresses(members: &[Member]) -> BTreeMap<NodeId, String> {
-    let known = members.iter().filter(|member| !is_wildcard(&member.client));
-    known.map(|member| (member.id, member.client.clone())).collect()
+/// The addresses that members tell clients and each other. Nobody can connect to a wildcard address such as 0.0.0.0, so
+/// those are left out.
+pub fn addresses(members: &[Member]) -> BTreeMap<NodeId, Addresses> {
+    let told = |address: Option<&String>| address.filter(|address| !is_wildcard(address)).cloned();
+    let of = |Member { id, peer, client, etcd, .. }: &Member| {
+        (*id, Addresses { peer: told(Some(peer)), client: told(Some(client)), etcd: told(etcd.as_ref()) })
+    };
+    members.iter().map(of).collect()
 }
 
 pub fn is_wildcard(text: &str) -> bool {

@@ -23,11 +23,12 @@ use document::{Document, Section};
 use ios_core::{
     configuration::{Configuration, ConfigurationDraft, ConfigurationError},
     ids::NodeId,
+    membership::{Addresses, Roster},
     options::{self, Options},
     service::{Application, store::Store},
     time::Span,
 };
-use members::{check_listen, client_addresses, is_wildcard, read_members};
+use members::{addresses, check_listen, is_wildcard, read_members};
 use runtime::{disk::Persistence, etcd::tls::TlsFiles, server::ClientLimits};
 use std::{collections::BTreeMap, path::Path};
 use values::{ClientsMax, ClientsMemory, LeaseSetting, OptionalPath, StateMax, UnsafePersistence};
@@ -136,7 +137,7 @@ impl ClusterFile {
         read_cluster(cluster, &mut draft, &mut application)?;
         let members = read_members(&document, root.sections("member")?)?;
         draft.members = members.iter().map(|member| member.id).collect();
-        let mut options = Options { client_addresses: client_addresses(&members), ..Options::default() };
+        let mut options = Options { addresses: addresses(&members), ..Options::default() };
         let mut persistence = Persistence::default();
         let mut max_state_bytes = StateMax(None);
         let mut tls = None;
@@ -156,7 +157,10 @@ impl ClusterFile {
                 ConfigurationError::Twice(_)
                 | ConfigurationError::Id(_)
                 | ConfigurationError::Application(_)
-                | ConfigurationError::Fixed
+                | ConfigurationError::Level
+                | ConfigurationError::OtherApplication
+                | ConfigurationError::ShorterTtl(_)
+                | ConfigurationError::Addresses
                 | ConfigurationError::Disks => "",
             };
             document.error_about(&[setting], error.to_string())
@@ -188,12 +192,6 @@ impl ClusterFile {
         all.filter(|(_, address)| !is_wildcard(address)).collect()
     }
 
-    /// The addresses that clients of etcd learn. Wildcard addresses such as 0.0.0.0 are left out.
-    pub fn etcd_addresses(&self) -> BTreeMap<NodeId, String> {
-        let all = self.members.iter().filter_map(|member| Some((member.id, member.etcd.clone()?)));
-        all.filter(|(_, address)| !is_wildcard(address)).collect()
-    }
-
     /// Replaces the listen addresses of a member by those given in `listen`. Fails if an address is invalid or used
     /// twice.
     pub fn listen(&mut self, id: NodeId, listen: Listen) -> Result<(), String> {
@@ -208,7 +206,23 @@ impl ClusterFile {
             http: http.or(before.http),
             etcd: etcd.or(before.etcd),
         };
-        check_listen(member)
+        check_listen(member)?;
+        self.options.addresses = addresses(&self.members);
+        Ok(())
+    }
+
+    /// Takes the other members of a running cluster from its roster, so that the new member `me` finds them. A listed
+    /// member stays as it is if its client address is the same: its peer address may be that of a proxy.
+    pub fn add_members(&mut self, me: NodeId, roster: &Roster) {
+        for (id, disk) in roster.voters.iter().filter(|(id, _)| **id != me) {
+            if let Addresses { peer: Some(peer), client: Some(client), .. } = disk.addresses.clone()
+                && self.member(*id).is_none_or(|listed| listed.client != client)
+            {
+                self.members.retain(|listed| listed.id == me || listed.id != *id && listed.peer != peer);
+                self.members.push(Member { id: *id, peer, client, http: None, etcd: None, listen: Listen::default() });
+            }
+        }
+        self.members.sort_by_key(|member| member.id);
     }
 
     pub fn member(&self, id: NodeId) -> Option<&Member> {

@@ -23,7 +23,7 @@ const UNITS: [&str; 8] = ["bytes", "batches", "requests", "reads", "records", "i
 
 const SECTIONS: [(&str, &str); 6] = [
     ("member", "`[[member]]`, one table for each member"),
-    ("cluster", "`[cluster]`, the same for all members, and fixed when the cluster is founded"),
+    ("cluster", "`[cluster]`, the same for all members, and only read when the cluster is founded"),
     ("node", "`[node]`, which may differ between members, as may all sections below"),
     ("timing", "`[timing]`"),
     ("journal", "`[journal]`"),

@@ -54,8 +54,7 @@ fn listen_addresses_of_the_command_line_override_the_file() {
 
 /// The options of a file with these members and no settings.
 fn default_options() -> Options {
-    let addresses = [(NodeId(0), "127.0.0.1:8080".to_owned()), (NodeId(2), "127.0.0.3:8080".to_owned())];
-    Options { client_addresses: addresses.into(), ..Options::default() }
+    Options { addresses: ClusterFile::parse("ios.toml", MEMBERS).unwrap().options.addresses, ..Options::default() }
 }
 
 fn check(text: &str, error: Expect) {
@@ -155,7 +154,7 @@ fn every_key_sets_its_option() {
             seal_idle: Span::millis(20),
             persistence: options::Persistence::Durable,
         },
-        client_addresses: default_options().client_addresses,
+        addresses: default_options().addresses,
         launch: None,
     };
     let draft = ConfigurationDraft {
@@ -181,7 +180,12 @@ fn every_key_sets_its_option() {
 #[test]
 fn wildcard_client_addresses_are_not_given_to_clients() {
     let members = MEMBERS.replace("127.0.0.1:8080", "0.0.0.0:8080").replace("127.0.0.3:8080", "[::]:8080");
-    assert_eq!(ClusterFile::parse("ios.toml", &members).unwrap().options, Options::default());
+    let clients = |text: &str| {
+        let addresses = ClusterFile::parse("ios.toml", text).unwrap().options.addresses;
+        addresses.into_values().filter_map(|addresses| addresses.client).collect::<Vec<_>>()
+    };
+    assert_eq!(clients(MEMBERS), ["127.0.0.1:8080", "127.0.0.3:8080"]);
+    assert!(clients(&members).is_empty());
 }
 
 #[test]

@@ -23,6 +23,20 @@ pub(super) fn harmless(subject: &Subject<'_>) -> Option<Problem> {
     describe(subject).filter(|_| !is_harmful(subject))
 }
 
+/// Clients are sent to the address that the cluster has recorded, and the member's own file names another one.
+pub(super) fn moved(subject: &Subject<'_>) -> Option<Problem> {
+    let node = subject.status.node;
+    let own = &subject.report.launches.get(&node)?.client;
+    let recorded = subject.report.client_addresses.get(&node).filter(|recorded| *recorded != own)?;
+    let what = format!("the cluster knows it as {recorded}, but {} says {own}", subject.file());
+    let next = format!(
+        "if it has moved, tell the cluster: `ios member move {} --client {own}`, with --peer if that has changed too; \
+         otherwise write {recorded} into the file, and restart it",
+        node.0
+    );
+    Some((what, next.into()))
+}
+
 /// Whether different addresses explain that `subject` has no connection to `peer`.
 pub(super) fn explain_silence(subject: &Subject<'_>, peer: NodeId) -> bool {
     let mut reports = subject.others().filter(|other| other.status.node == peer);

@@ -54,7 +54,7 @@ pub fn after_fence(fault: &Fault, file: &ClusterFile, command: &ServeCommand<'_>
         | Fault::Disk { .. }
         | Fault::Divergence { .. }
         | Fault::State { .. } => replacement(Remains::Files, file, command),
-        Fault::Refused { .. } => None,
+        Fault::Refused { .. } | Fault::Removed { .. } => None,
     }
 }
 

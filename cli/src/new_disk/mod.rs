@@ -12,14 +12,20 @@ mod silence;
 
 use crate::{
     arguments::{Global, Serve},
-    cluster::in_force,
+    cluster::{edit, in_force},
     config::{ClusterFile, Replace},
     exit::{Exit, Failure},
-    member::{self, LEARNER, Replaced, short},
+    member::{LEARNER, describe},
     members::{ask_all, leader, statuses},
     shell_commands::ServeCommand,
 };
-use ios_core::{configuration::Configuration, ids::NodeId, message::Status, time::Span};
+use ios_core::{
+    configuration::Configuration,
+    ids::{NodeId, NodeSet},
+    membership::Edit,
+    message::Status,
+    time::Span,
+};
 use runtime::{
     client::ask_status,
     clock::Clock,
@@ -127,6 +133,9 @@ impl NewDisk {
                 _ => break,
             }
             let asked = match self.wait {
+                _ if !own.members.contains(&self.id) => {
+                    Err(format!("{} is not a member; `ios member add {}` adds it", self.id, self.id.0))
+                }
                 Wait::Operator => continue,
                 Wait::Log => self.ask_for_vote(),
                 Wait::Silence(least) => {
@@ -144,8 +153,9 @@ impl NewDisk {
     }
 
     fn ask_for_vote(&self) -> Result<(), String> {
-        let Replaced { old, new, .. } = member::replace(&self.global, self.id).map_err(|failure| failure.message)?;
-        tracing::info!("disk {} replaces disk {}, which may be destroyed", short(new), short(old));
+        let wanted = Edit { replace: NodeSet::only(self.id), ..Edit::default() };
+        let changed = edit(&self.global, &wanted, false).map_err(|failure| failure.message)?;
+        tracing::info!("{}", describe(&wanted, &changed).concat());
         Ok(())
     }
 

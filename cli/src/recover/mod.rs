@@ -21,7 +21,7 @@ use crate::{
 use arguments::{Build, Recover};
 use ios_core::{
     ids::{ClusterId, NodeId, NodeSet},
-    journal::JournalError,
+    journal::{Identity, JournalError},
     recover::{Recovery, Remains, identity_in},
     service::Application,
 };
@@ -49,6 +49,7 @@ fn seal(global: &Global, path: &Path) -> Result<Exit, Failure> {
         let message = format!("{node} has never been part of a running cluster, so its disk holds nothing");
         return Err(Failure::new(Exit::Usage, message));
     };
+    check_listed(global, &identity)?;
     if let Some(leader) = leader_of(&members::ask_all(global)?, cluster) {
         let message = format!(
             "nothing was sealed: {} leads this cluster, so a quorum runs. Start {node} again; `ios doctor` tells how",
@@ -61,6 +62,23 @@ fn seal(global: &Global, path: &Path) -> Result<Exit, Failure> {
     notice("when the disks of all members that are left are sealed, name them all in one command:");
     notice(format_args!("  {}", build_command(global, &[path.to_owned()], Path::new("recovered.ios"))));
     Ok(Exit::Ok)
+}
+
+/// Checks that the configuration file lists the members that a disk knows. Otherwise they could run unnoticed.
+fn check_listed(global: &Global, identity: &Identity) -> Result<(), Failure> {
+    let Some(entered) = identity.entered.as_ref().filter(|_| global.endpoints.is_empty()) else { return Ok(()) };
+    let file = connection::file(global)?;
+    let unlisted: NodeSet = entered.draft.members.iter().copied().filter(|id| file.member(*id).is_none()).collect();
+    if unlisted.is_empty() {
+        return Ok(());
+    }
+    let message = format!(
+        "nothing was done: the cluster of {} has the members {}, which may still run. Give --config a file with a \
+         [[member]] for each of them",
+        identity.node,
+        names(unlisted)
+    );
+    Err(Failure::new(Exit::Usage, message))
 }
 
 fn open(path: &Path) -> Result<Directory, Failure> {
@@ -102,7 +120,8 @@ impl Disks {
         let (mut rows, mut nodes, mut last_written) = (Vec::new(), Vec::new(), None);
         for path in paths {
             let mut directory = open(path)?;
-            let remains = Remains::read(&config.configuration, &config.options, application(&config), &mut directory);
+            let genesis = directory.genesis(&config.configuration);
+            let remains = Remains::read(&genesis, &config.options, application(&config), &mut directory);
             let remains = remains.map_err(|error| {
                 let mut failure = Failure::server(ServerError::Open { data: path.clone(), error });
                 if global.config.is_none() {
@@ -110,6 +129,7 @@ impl Disks {
                 }
                 failure
             })?;
+            check_listed(global, &remains.identity)?;
             let written = remains.written.or_else(|| directory.last_written().filter(|_| !remains.is_sealed));
             rows.push(row(path, &remains, written));
             nodes.push(remains.identity.node);

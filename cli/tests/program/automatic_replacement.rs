@@ -4,7 +4,8 @@
 use crate::{
     fixture::{Cluster, IOS, eventually, own_address, shell},
     http::get,
-    lost_disks::{commits_with, disks, lose_follower},
+    lost_disks::{commits_with, lose_follower},
+    members::{disks, listed, voters},
 };
 use std::{
     fs,
@@ -35,7 +36,8 @@ fn an_empty_directory_takes_the_vote_after_the_silence() {
 fn a_disk_that_comes_back_within_ten_minutes_keeps_its_vote() {
     let mut cluster = Cluster::start(3, AUTO);
     cluster.ios(&["put", "a", "1"]);
-    let (before, leader) = (cluster.ios(&["member", "ls"]), cluster.leader());
+    let leader = cluster.leader();
+    let before = disks(&cluster.ios(&["member", "ls"]));
     let away = (leader + 1) % 3;
     let unmounted = cluster.root.path().join("unmounted");
     cluster.kill(away);
@@ -47,7 +49,7 @@ fn a_disk_that_comes_back_within_ten_minutes_keeps_its_vote() {
     fs::remove_dir_all(cluster.data(away)).unwrap();
     fs::rename(&unmounted, cluster.data(away)).unwrap();
     cluster.start_member(away);
-    eventually("the old disk is back", || cluster.ios(&["member", "ls"]) == before);
+    eventually("the old disk is back", || disks(&cluster.ios(&["member", "ls"])) == before);
     commits_with(&mut cluster, away, leader);
 }
 
@@ -67,7 +69,7 @@ fn a_restart_continues_the_replacement_but_only_with_a_quorum_of_witnesses() {
     cluster.start_member(third);
     await_log(&cluster, lost, "which may be destroyed");
     assert!(begun.elapsed() >= Duration::from_secs(2));
-    assert_eq!((disks(&cluster, "voter"), disks(&cluster, "learner")), (3, 0));
+    assert_eq!((voters(&cluster), listed(&cluster, &["learner"])), (vec![0, 1, 2], vec![]));
 }
 
 #[test]

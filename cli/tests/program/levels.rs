@@ -1,8 +1,8 @@
-//! Members with programs of two levels work together, and are upgraded one by one.
+//! Members with programs of different levels work together under load, and are upgraded one by one.
 
-use crate::fixture::Cluster;
+use crate::{fixture::Cluster, members::Load};
 
-/// Restarts a member with the newest program, or with one that supports only the first level.
+/// Restarts a member with a program that supports this level.
 fn restart(cluster: &mut Cluster, id: u8, level: u8) {
     cluster.kill(id);
     cluster.start_member_after(id, &format!("export IOS_NODE_LEVEL={level}"));
@@ -13,23 +13,26 @@ fn restart(cluster: &mut Cluster, id: u8, level: u8) {
 #[test]
 fn a_member_can_go_back_to_the_older_program_until_the_level_is_raised() {
     let mut cluster = Cluster::start(3, "[node]\nlevel = 1\n");
-    for (id, level) in [(0, 2), (1, 2), (0, 1), (0, 2)] {
+    cluster.leader();
+    let load = Load::start(&cluster);
+    for (id, level) in [(0, 3), (1, 2), (0, 1), (0, 3), (1, 3)] {
         restart(&mut cluster, id, level);
-        let refused = cluster.command(&["cluster", "upgrade"]).output().unwrap();
+        let refused = cluster.command(&["cluster", "upgrade", "--timeout", "1500ms"]).output().unwrap();
         let why = String::from_utf8_lossy(&refused.stderr).into_owned();
-        let is_old = why.contains("is too old") || why.contains("must not use level 2");
+        let is_old = why.contains("is too old") || why.contains("must not use level 3");
         assert!(refused.status.code() == Some(4) && is_old, "{why}");
         cluster.ios(&["cluster", "set", &format!("window={}", 10 + id + 20 * level)]);
     }
-    restart(&mut cluster, 2, 2);
+    restart(&mut cluster, 2, 3);
     for _ in 0..2 {
-        assert_eq!(cluster.ios(&["cluster", "upgrade"]), "the cluster has level 2\n");
+        assert_eq!(cluster.ios(&["cluster", "upgrade"]), "the cluster has level 3\n");
     }
+    load.finish(&cluster);
     cluster.ios(&["put", "a", "last"]);
     cluster.kill(1);
-    cluster.start_member_after(1, "export IOS_NODE_LEVEL=1");
-    assert_eq!(cluster.wait(1), Some(2));
-    assert!(cluster.log(1).contains("has level 2 for good"));
     cluster.start_member_after(1, "export IOS_NODE_LEVEL=2");
+    assert_eq!(cluster.wait(1), Some(2));
+    assert!(cluster.log(1).contains("has level 3 for good"));
+    cluster.start_member_after(1, "export IOS_NODE_LEVEL=3");
     assert_eq!(cluster.ios(&["get", "a"]), "last\n");
 }

@@ -1,6 +1,9 @@
 //! A member that has lost its disk comes back with an empty one, which gets the vote of the old one.
 
-use crate::fixture::{Cluster, IOS, eventually, shell};
+use crate::{
+    fixture::{Cluster, IOS, eventually, shell},
+    members::{listed, voters},
+};
 use runtime::directory::Directory;
 use std::{fs, time::Duration};
 
@@ -11,10 +14,6 @@ pub fn lose_follower(cluster: &mut Cluster) -> (u8, u8) {
     cluster.kill(lost);
     fs::remove_dir_all(cluster.data(lost)).unwrap();
     (lost, leader)
-}
-
-pub fn disks(cluster: &Cluster, role: &str) -> usize {
-    cluster.ios(&["member", "ls"]).lines().filter(|line| line.ends_with(role)).count()
 }
 
 /// The cluster still commits without the member that is neither `lost` nor `leader`, so these two vote.
@@ -33,7 +32,7 @@ fn one_command_replaces_a_lost_disk() {
     let (lost, leader) = lose_follower(&mut cluster);
     cluster.start_new_disk(lost, &["--replace"]);
     eventually("the new disk votes", || cluster.log(lost).contains("which may be destroyed"));
-    assert_eq!((disks(&cluster, "voter"), disks(&cluster, "learner")), (3, 0));
+    assert_eq!((voters(&cluster), listed(&cluster, &["learner"])), (vec![0, 1, 2], vec![]));
     commits_with(&mut cluster, lost, leader);
 }
 
@@ -43,7 +42,7 @@ fn a_replacement_continues_after_a_restart() {
     cluster.ios(&["put", "a", "1"]);
     let (lost, _) = lose_follower(&mut cluster);
     cluster.start_new_disk(lost, &[]);
-    eventually("the new disk waits for its vote", || disks(&cluster, "learner") == 1);
+    eventually("the new disk waits for its vote", || listed(&cluster, &["learner"]) == [lost]);
     cluster.kill(lost);
     cluster.start_new_disk(lost, &["--replace"]);
     eventually("the new disk votes", || cluster.log(lost).contains("which may be destroyed"));
@@ -100,10 +99,10 @@ fn an_operator_decides_when_a_new_disk_gets_its_vote() {
     let replace = |cluster: &Cluster| cluster.command(&["member", "replace", &id]).output().unwrap();
     let refused = replace(&cluster);
     let why = String::from_utf8_lossy(&refused.stderr).into_owned();
-    let command = format!("ios serve --id {id} --config FILE --data DIR --join HOST:PORT --replace");
+    let command = format!("ios serve --id {id} --config FILE --data DIR --join HOST:PORT");
     assert!(refused.status.code() == Some(4) && why.contains(&command), "{why}");
     cluster.start_new_disk(lost, &[]);
-    eventually("the new disk waits for its vote", || disks(&cluster, "learner") == 1);
+    eventually("the new disk waits for its vote", || listed(&cluster, &["learner"]) == [lost]);
     assert_eq!(cluster.status(lost).unwrap().role, "learner");
     eventually("it is up to date", || replace(&cluster).status.success());
     commits_with(&mut cluster, lost, leader);

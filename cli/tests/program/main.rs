@@ -30,6 +30,7 @@ mod interactive;
 mod json_gateway;
 mod kv_commands;
 mod register;
+mod members;
 mod metrics;
 mod one_endpoint;
 mod persistence;

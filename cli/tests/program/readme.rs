@@ -133,7 +133,7 @@ fn three_machines_are_set_up_and_one_gets_a_new_disk_as_the_operations_page_says
 
     let disks = || {
         let output = ios(root.path(), "member ls --config ios.toml").output().unwrap();
-        String::from_utf8_lossy(&output.stdout).into_owned()
+        crate::members::disks(&String::from_utf8_lossy(&output.stdout))
     };
     let before = disks();
     let mut lost = members.0.pop().unwrap();
@@ -142,6 +142,6 @@ fn three_machines_are_set_up_and_one_gets_a_new_disk_as_the_operations_page_says
     members.0.push(on_machine(2, replace).stderr(Stdio::null()).spawn().unwrap());
     eventually("the new disk votes", || {
         let now = disks();
-        now.lines().count() == 4 && now.lines().last() != before.lines().last()
+        now.len() == 3 && now.last() != before.last()
     });
 }

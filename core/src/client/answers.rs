@@ -114,6 +114,7 @@ impl Client {
             | ClientResponse::SnapshotBlock { .. }
             | ClientResponse::Configuration { .. }
             | ClientResponse::Voters { .. }
+            | ClientResponse::Roster { .. }
             | ClientResponse::Members { .. } => turn.ignore(IgnoredAnswer::Unasked),
         }
     }
@@ -153,6 +154,7 @@ impl Client {
 
     /// Learns the members' addresses from a node. It may send anything, so number and form are checked.
     fn learn(&mut self, turn: &mut Turn, members: BTreeMap<NodeId, String>) {
+        self.links.list(|node| members.contains_key(&node));
         for (place, (node, address)) in members.into_iter().enumerate() {
             if place >= MEMBERS_MAX || !is_address(&address) {
                 turn.ignore(IgnoredAnswer::BadAddress);

@@ -16,6 +16,8 @@ const LEARNED_MAX: usize = MEMBERS_MAX;
 
 /// Maximum number of redirects followed in a row without success. After that the next endpoint in the ring is asked.
 const HOPS_MAX: u32 = 2;
+/// The ring visits the endpoints of members that seem to be removed in one of this many laps.
+const UNLISTED_EVERY: u32 = 4;
 
 /// All endpoints, and the one that attempts go to.
 ///
@@ -28,7 +30,9 @@ const HOPS_MAX: u32 = 2;
 /// - there is at most one learned endpoint for each member, and [`LEARNED_MAX`] in all; a new report replaces the
 ///   member's address;
 /// - a redirect does not lead to an endpoint whose last connection attempt failed; the ring still visits it;
-/// - the ring skips a learned endpoint while a given one is known to lead to the same member, and can be connected to.
+/// - the ring skips a learned endpoint while a given one is known to lead to the same member, and can be connected to;
+/// - the endpoint of a member that is not reported any more has been removed, or the report is outdated. Once a
+///   connection attempt has failed, the ring visits it seldom, and a new member may take its place.
 #[derive(Clone, Debug)]
 pub(super) struct Links {
     /// The given endpoints, then the learned ones.
@@ -39,6 +43,8 @@ pub(super) struct Links {
     ring: EndpointId,
     /// Number of redirects since the last move in the ring, or the last success.
     hops: u32,
+    /// How often the ring has begun anew.
+    laps: u32,
     /// Number of connections that broke or could not be made since a node last answered.
     failures: u32,
     /// No connection is made before this time.
@@ -53,6 +59,8 @@ struct Link {
     address: String,
     /// For a learned endpoint, the member that it is reported to be.
     learned: Option<NodeId>,
+    /// The latest report lacks that member.
+    is_unlisted: bool,
     /// The member that answers there, as reported by itself or by others. It is kept after a disconnect: an address
     /// seldom changes its member, and a wrong guess costs only one redirect.
     node: Option<NodeId>,
@@ -99,7 +107,17 @@ pub(super) enum Learned {
 impl Link {
     fn new(address: String, learned: Option<NodeId>, patience: Span) -> Self {
         let (state, node) = (State::Down, learned);
-        Self { state, address, learned, node, unmade: false, members_asked: None, asked: None, patience }
+        Self {
+            state,
+            address,
+            learned,
+            is_unlisted: false,
+            node,
+            unmade: false,
+            members_asked: None,
+            asked: None,
+            patience,
+        }
     }
 
     /// When the connection counts as dead, unless an answer arrives.
@@ -117,6 +135,7 @@ impl Links {
             current,
             ring: current,
             hops: 0,
+            laps: 0,
             failures: 0,
             connect_at: now,
             try_timeout,
@@ -228,20 +247,33 @@ impl Links {
         asks.then_some(connection)
     }
 
+    /// Records which members a node has reported.
+    pub fn list(&mut self, is_listed: impl Fn(NodeId) -> bool) {
+        for link in &mut self.links {
+            link.is_unlisted = link.learned.is_some_and(|node| !is_listed(node));
+        }
+    }
+
     /// Learns the address of a member from another node. The member's own `Hello` takes precedence.
     pub fn learn(&mut self, node: NodeId, address: &str) -> Learned {
         if let Some(link) = self.links.iter_mut().find(|link| link.address == address) {
             link.node.get_or_insert(node);
+            if core::mem::take(&mut link.is_unlisted) {
+                // A new member has the address of a removed one.
+                (link.learned, link.node) = (Some(node), Some(node));
+            }
             return Learned::Known;
         }
         let link = Link::new(address.into(), Some(node), self.try_timeout);
-        if let Some(place) = self.links.iter().position(|link| link.learned == Some(node)) {
+        let is_full = self.links.len() - self.given >= LEARNED_MAX;
+        let vacant = || self.links.iter().position(|link| is_full && link.is_unlisted && link.state == State::Down);
+        if let Some(place) = self.links.iter().position(|link| link.learned == Some(node)).or_else(vacant) {
             let old = &mut self.links[place];
             // An existing connection is kept until it breaks.
             *old = Link { state: old.state, asked: old.asked, members_asked: old.members_asked, ..link };
             return Learned::New(EndpointId(place));
         }
-        if self.links.len() - self.given >= LEARNED_MAX {
+        if is_full {
             return Learned::TooMany;
         }
         self.links.push(link);
@@ -281,6 +313,14 @@ impl Links {
     /// Moves to the endpoint of `leader`, if it is known and not the current one, and there were not too many
     /// redirects. Returns whether it has moved.
     pub fn redirect(&mut self, leader: NodeId) -> bool {
+        if self.links.iter().all(|link| link.node != Some(leader)) {
+            // Another member has answered at its address, but the address may have come back to it.
+            let reported = self.links.iter_mut().find(|link| link.learned == Some(leader) && link.state == State::Down);
+            reported.into_iter().for_each(|link| link.node = Some(leader));
+        }
+        for link in self.links.iter_mut().filter(|link| link.node == Some(leader)) {
+            link.is_unlisted = false;
+        }
         let leads = |link: &Link| link.node == Some(leader) && !link.unmade;
         let found = self.links.iter().position(leads).map(EndpointId);
         match found.filter(|found| *found != self.current && self.hops < HOPS_MAX) {
@@ -299,16 +339,20 @@ impl Links {
         let mut ring = (1..=count).map(|step| (self.ring.0 + step) % count);
         let next = ring.find(|place| *place != self.current.0 && !self.is_spare(*place));
         // With a single endpoint, it is visited again and again.
-        self.ring = next.map_or(self.current, EndpointId);
+        let next = next.map_or(self.current, EndpointId);
+        self.laps = self.laps.wrapping_add(u32::from(next.0 <= self.ring.0));
+        self.ring = next;
         self.current = self.ring;
         self.hops = 0;
     }
 
-    /// Whether a learned endpoint is not needed, because a given one leads to the same member.
+    /// Whether a learned endpoint is not needed, because its member is gone, or a given one leads to the same member.
     fn is_spare(&self, place: usize) -> bool {
         let link = &self.links[place];
         let given = &self.links[..self.given];
-        place >= self.given && given.iter().any(|given| given.node == link.node && !given.unmade)
+        let is_doubled = || given.iter().any(|given| given.node == link.node && !given.unmade);
+        let is_gone = link.is_unlisted && link.unmade && !self.laps.is_multiple_of(UNLISTED_EVERY);
+        place >= self.given && (is_gone || is_doubled())
     }
 
     /// The first endpoint that is not down and satisfies `is_so`.
@@ -372,6 +416,18 @@ mod tests {
         assert_eq!(links.learn(NodeId(7), "c7"), Learned::Known);
         assert!(links.redirect(NodeId(7)));
         assert_eq!(links.current(), EndpointId(8));
+    }
+
+    #[test]
+    fn the_endpoint_of_a_removed_member_is_seldom_visited_and_makes_room() {
+        let mut links = links(1);
+        (0..16).for_each(|node| _ = links.learn(NodeId(node), &format!("b{node}")));
+        links.list(|node| node != NodeId(1));
+        assert_eq!(walk(&mut links, 2), [1, 2], "the report may be outdated");
+        links.lose(EndpointId(2));
+        assert_eq!(walk(&mut links, 4 * 17).iter().filter(|place| **place == 2).count(), 1);
+        assert_eq!(links.learn(NodeId(20), "b20"), Learned::New(EndpointId(2)));
+        assert_eq!(links.learn(NodeId(21), "b21"), Learned::TooMany);
     }
 
     #[test]

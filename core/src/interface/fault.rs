@@ -2,7 +2,7 @@
 
 use super::{DiskError, FileId};
 use crate::{
-    ids::{Index, NodeId},
+    ids::{Epoch, Index, NodeId},
     message::LinkRefusal,
 };
 use core::fmt;
@@ -22,6 +22,8 @@ pub enum Fault {
         /// The index after which the states differ.
         index: Index,
     },
+    /// A change of the configuration has taken the vote of this disk, and the voters of this epoch can do without it.
+    Removed { epoch: Epoch },
 }
 
 impl fmt::Display for Fault {
@@ -46,6 +48,11 @@ impl fmt::Display for Fault {
                  agrees with it. It stops before clients read wrong data. Check the memory of its machine, keep its \
                  data directory, and report this as a fault of Ios. The others go on without this member"
             ),
+            Fault::Removed { epoch } => write!(
+                f,
+                "this member was removed from its cluster, which goes on without it in epoch {epoch}. Its data \
+                 directory may be deleted"
+            ),
         }
     }
 }
@@ -55,7 +62,8 @@ fn next_step(why: LinkRefusal) -> &'static str {
     match why {
         LinkRefusal::Version => "Install the same version of Ios for all members",
         LinkRefusal::Genesis | LinkRefusal::Stranger | LinkRefusal::Cluster => {
-            "Give all members the same configuration, then start this one again"
+            "Give all members the same configuration, then start this one again. To add it to a cluster that runs \
+             already, delete its data directory, and run `ios serve` with `--join HOST:PORT` in place of `--init`"
         }
         LinkRefusal::Disk | LinkRefusal::Incarnation => {
             "Start it with the data directory that it used last. If that is lost, delete this one, and run `ios serve` \

@@ -73,9 +73,9 @@ impl fmt::Display for JournalError {
             JournalError::ForeignGenesis { found, wanted } => write!(
                 f,
                 "the data directory was formatted with other members or other settings in [cluster] (hash \
-                 {found:016x}, now {wanted:016x}). These cannot change once a cluster has begun: give the \
-                 configuration that it was formatted with. Only if this member has never been in a running cluster, \
-                 remove the directory and format it again"
+                 {found:016x}, now {wanted:016x}). Give the configuration that it was formatted with, or copy the file \
+                 `genesis` into it from the data directory of another member. Only if this member has never been in a \
+                 running cluster, remove the directory and format it again"
             ),
             JournalError::Retired => f.write_str(
                 "this data directory is an old copy: its cluster has met a newer one and refused this one, for good. \

@@ -12,15 +12,16 @@
 //! only once both halves are durable, and the incarnation that opened with it acts only once an update of its own is.
 
 use super::{
-    Entered, FORMAT_OF_DISKS, FORMAT_OF_EPOCHS, Identity, JournalError,
+    Entered, FORMAT_OF_DISKS, FORMAT_OF_EPOCHS, FORMAT_OF_MEMBERS, Identity, JournalError,
     block::{self, BLOCK, Block},
-    founding, seal,
+    seal,
     snapshot::SnapshotSeal,
 };
 use crate::{
     configuration::ConfigurationDraft,
     ids::{Epoch, Incarnation, Index, NodeId, OpId},
     interface::{DiskAction, DiskError, FileId, Output, ReadDisk},
+    level,
     options::SNAPSHOT_BLOCK_MAX,
     time::Time,
 };
@@ -46,10 +47,13 @@ pub(super) struct Stored {
     pub(super) oldest: u64,
     /// The valid snapshot, which replaces everything up to its index.
     pub(super) snapshot: Option<SnapshotSeal>,
-    /// Whether the directory may hold something that programs of the first level cannot read. The format of the slot
-    /// says so.
-    #[serde(skip)]
-    pub(super) marked: bool,
+    /// The highest [level] of anything that the directory may hold. The format of the slot says so.
+    #[serde(skip, default = "first_level")]
+    pub(super) level: u32,
+}
+
+fn first_level() -> u32 {
+    level::FIRST
 }
 
 impl Stored {
@@ -68,26 +72,35 @@ impl Stored {
 /// Encodes a slot in the oldest format that suits the directory, so that older programs can read it if possible.
 fn encode(stored: &Stored) -> Vec<u8> {
     match stored.identity.entered.as_deref() {
-        entered if stored.marked => block::encode_as(FORMAT_OF_DISKS, MAGIC, &(stored, entered)),
+        entered if stored.level >= level::MEMBERS => {
+            let is_removed = entered.is_some_and(|entered| entered.is_removed);
+            block::encode_as(FORMAT_OF_MEMBERS, MAGIC, &(stored, entered, is_removed))
+        }
+        entered if stored.level == level::DISKS => block::encode_as(FORMAT_OF_DISKS, MAGIC, &(stored, entered)),
         None => block::encode(MAGIC, stored),
         Some(Entered { first, draft, .. }) => block::encode_as(FORMAT_OF_EPOCHS, MAGIC, &(stored, first, draft)),
     }
 }
 
 fn decode(slot: &[u8]) -> Block<Stored> {
-    let with = |marked| {
+    let with = |level| {
         move |(mut stored, entered): (Stored, Option<Entered>)| {
-            (stored.identity.entered, stored.marked) = (entered.map(Box::new), marked);
+            (stored.identity.entered, stored.level) = (entered.map(Box::new), level);
             stored
         }
     };
     match block::decode(MAGIC, slot) {
         Block::OtherVersion(FORMAT_OF_EPOCHS) => {
             let read = block::decode_as::<(Stored, Index, ConfigurationDraft)>(FORMAT_OF_EPOCHS, MAGIC, slot);
-            read.map(|(stored, first, draft)| (stored, Some(Entered { first, draft, disks: Vec::new() })))
-                .map(with(false))
+            let entered = |first, draft| Entered { first, draft, disks: Vec::new(), is_removed: false };
+            read.map(|(stored, first, draft)| (stored, Some(entered(first, draft)))).map(with(level::FIRST))
         }
-        Block::OtherVersion(FORMAT_OF_DISKS) => block::decode_as(FORMAT_OF_DISKS, MAGIC, slot).map(with(true)),
+        Block::OtherVersion(FORMAT_OF_DISKS) => block::decode_as(FORMAT_OF_DISKS, MAGIC, slot).map(with(level::DISKS)),
+        Block::OtherVersion(FORMAT_OF_MEMBERS) => {
+            let read = block::decode_as::<(Stored, Option<Entered>, bool)>(FORMAT_OF_MEMBERS, MAGIC, slot);
+            read.map(|(stored, entered, is_removed)| (stored, entered.map(|entered| Entered { is_removed, ..entered })))
+                .map(with(level::MEMBERS))
+        }
         read => read,
     }
 }
@@ -96,8 +109,8 @@ fn decode(slot: &[u8]) -> Block<Stored> {
 /// that is in `snapshot`, which must be durable.
 pub(super) fn create(identity: Identity, snapshot: Option<SnapshotSeal>) -> DiskAction {
     // A program of the first level would let a disk that joins vote at once.
-    let marked = identity.founded.is_some();
-    let slot = encode(&Stored { counter: 1, identity, newest: 0, oldest: 1, snapshot, marked });
+    let level = if identity.founded.is_some() { level::DISKS } else { level::FIRST };
+    let slot = encode(&Stored { counter: 1, identity, newest: 0, oldest: 1, snapshot, level });
     DiskAction::Create { file: FileId::Identity, size: FILE_BYTES, head: Bytes::from(slot.repeat(SLOTS)) }
 }
 
@@ -123,7 +136,7 @@ pub(super) fn open(
     if found.node != node {
         return Err(JournalError::ForeignNode { found: found.node, wanted: node });
     }
-    if found.genesis != genesis && found.genesis != founding::genesis_hash(genesis, found.nonce) {
+    if !found.has_genesis(genesis) {
         return Err(JournalError::ForeignGenesis { found: found.genesis, wanted: genesis });
     }
     if found.incarnation == Incarnation::LAST {

@@ -153,8 +153,9 @@ const FORMAT_VERSION: u32 = 4;
 /// Version of the identity file once the disk has entered a later epoch than the first. Programs that know no epochs
 /// refuse the directory from then on.
 const FORMAT_OF_EPOCHS: u32 = 5;
-/// Version of the identity file of a marked directory: see [`Journal::mark`].
+/// Versions of the identity file of a directory that is marked with level 2, and with level 3: see [`Journal::mark`].
 const FORMAT_OF_DISKS: u32 = 6;
+const FORMAT_OF_MEMBERS: u32 = 7;
 
 /// A point in the journal that covers everything handed in before.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -185,6 +186,13 @@ pub struct Identity {
     pub entered: Option<Box<Entered>>,
 }
 
+impl Identity {
+    /// Whether the disk was formatted for the first configuration with this hash.
+    pub fn has_genesis(&self, hash: u64) -> bool {
+        self.genesis == hash || self.genesis == founding::genesis_hash(hash, self.nonce)
+    }
+}
+
 /// The stretch of the log on which a disk votes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Entered {
@@ -194,6 +202,9 @@ pub struct Entered {
     pub draft: ConfigurationDraft,
     /// The disk that votes for each member, in their order. Empty while these are the disks that founded the cluster.
     pub disks: Vec<DiskNonce>,
+    /// Whether this disk had a vote in an earlier epoch, and has none now. Recorded from level 3 on.
+    #[serde(skip)]
+    pub is_removed: bool,
 }
 
 /// The content of a disk after recovery.
@@ -433,18 +444,18 @@ impl Journal {
         self.promise(view);
     }
 
-    /// Marks the directory, so that programs of the first [level] refuse it. Records handed in from now on are written
+    /// Marks the directory, so that programs below this [level] refuse it. Records handed in from now on are written
     /// when that is durable. Called before anything that these programs could not read.
-    pub fn mark(&mut self) {
-        if !self.identity.stored.marked {
-            self.identity.stored.marked = true;
+    pub fn mark(&mut self, level: u32) {
+        if level > self.identity.stored.level {
+            self.identity.stored.level = level;
             self.mark = Some(self.identity.changed());
         }
     }
 
     /// The lowest level of programs that can open the directory.
     pub fn level(&self) -> u32 {
-        if self.identity.stored.marked { level::NEWEST } else { level::FIRST }
+        self.identity.stored.level
     }
 
     /// Whether records wait for the mark.
@@ -468,10 +479,8 @@ impl Journal {
         if self.forgets() {
             return;
         }
-        if let Record::Accepted { batch, .. } | Record::Committed { batch, .. } = &record
-            && batch.level() > level::FIRST
-        {
-            self.mark();
+        if let Record::Accepted { batch, .. } | Record::Committed { batch, .. } = &record {
+            self.mark(batch.level());
         }
         if record == Record::Whole && self.snapshots.loss == Loss::Open {
             self.snapshots.loss = Loss::Over(self.handed + 1);

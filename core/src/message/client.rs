@@ -5,6 +5,7 @@ use crate::{
     configuration::{Change, Configuration, ConfigurationDraft},
     ids::{ClusterId, DiskNonce, Epoch, Index, NodeId, Revision, Sequence, SessionId},
     journal::SnapshotSeal,
+    membership::Roster,
     time::Span,
 };
 use alloc::{boxed::Box, collections::BTreeMap, string::String, vec::Vec};
@@ -163,13 +164,36 @@ pub enum ClientRequest<P = Bytes> {
         epoch: Epoch,
         draft: Box<ConfigurationDraft>,
     },
-    /// Asks for the disks that vote, and for those that could.
+    /// Asks for the disks that vote, and for those that could. Programs of level 2 send this in place of `Roster`.
     Voters { tag: u64 },
     /// Like [`ClientRequest::Change`], and may name the disks that vote.
-    ChangeVoters { tag: u64, change: Box<Change> },
+    ChangeVoters { tag: u64, epoch: Epoch, draft: Box<ConfigurationDraft>, disks: Vec<DiskNonce> },
+    /// Asks for the members and the learners, with their disks and addresses.
+    Roster { tag: u64 },
+    /// Like [`ClientRequest::Change`], for a change of any level.
+    ChangeMembers {
+        tag: u64,
+        change: Box<Change>,
+        /// Accepts that the cluster stops if a new disk fails.
+        force: bool,
+    },
 }
 
 impl<P> ClientRequest<P> {
+    /// The tag of a request to change the configuration, the change, and whether it is forced.
+    pub fn change(&self) -> Option<(u64, Change, bool)> {
+        match self {
+            ClientRequest::Change { tag, epoch, draft } => {
+                Some((*tag, Change::of_settings(*epoch, (**draft).clone()), false))
+            }
+            ClientRequest::ChangeVoters { tag, epoch, draft, disks } => {
+                Some((*tag, Change { disks: disks.clone(), ..Change::of_settings(*epoch, (**draft).clone()) }, false))
+            }
+            ClientRequest::ChangeMembers { tag, change, force } => Some((*tag, (**change).clone(), *force)),
+            _ => None,
+        }
+    }
+
     /// Identifies the request in its response.
     pub fn key(&self) -> RequestKey {
         match self {
@@ -194,7 +218,9 @@ impl<P> ClientRequest<P> {
             | ClientRequest::Configuration { tag }
             | ClientRequest::Change { tag, .. }
             | ClientRequest::Voters { tag }
-            | ClientRequest::ChangeVoters { tag, .. } => RequestKey::Tag(*tag),
+            | ClientRequest::ChangeVoters { tag, .. }
+            | ClientRequest::Roster { tag }
+            | ClientRequest::ChangeMembers { tag, .. } => RequestKey::Tag(*tag),
         }
     }
 }
@@ -264,7 +290,7 @@ pub enum ClientResponse<P = Bytes> {
         node: NodeId,
         /// Its cluster; `None` until that is founded.
         cluster: Option<ClusterFacts>,
-        /// The client address of each member, as configured at this node. Only drivers interpret them. See
+        /// The client address of each member, as far as this node knows. Only drivers interpret them. See
         /// [`is_address`].
         members: BTreeMap<NodeId, String>,
     },
@@ -304,6 +330,8 @@ pub enum ClientResponse<P = Bytes> {
     },
     /// The response to `Voters`.
     Voters { tag: u64, voters: Box<Voters> },
+    /// The response to `Roster`.
+    Roster { tag: u64, roster: Box<Roster> },
 }
 
 /// The configuration under which a node votes.
@@ -356,7 +384,8 @@ impl<P> ClientResponse<P> {
             | ClientResponse::Snapshot { tag, .. }
             | ClientResponse::SnapshotBlock { tag, .. }
             | ClientResponse::Configuration { tag, .. }
-            | ClientResponse::Voters { tag, .. } => RequestKey::Tag(*tag),
+            | ClientResponse::Voters { tag, .. }
+            | ClientResponse::Roster { tag, .. } => RequestKey::Tag(*tag),
         }
     }
 }

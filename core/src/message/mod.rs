@@ -12,5 +12,5 @@ pub use client::{
     ADDRESS_MAX, ClientRequest, ClientResponse, ClusterFacts, DurableSnapshot, Founded, InForce, ReadMode, Refusal,
     RequestKey, Voters, is_address,
 };
-pub use peer::{ForwardOutcome, Hello, LinkRefusal, PeerMessage, Promise, PromiseEntry, Unknown};
+pub use peer::{ForwardOutcome, Hello, LinkRefusal, PeerMessage, Promise, PromiseEntry, Standing, Unknown};
 pub use report::{Filled, Host, Launch, Report, Status, Storage};

@@ -5,6 +5,7 @@ use crate::{
     ids::{ClusterId, Digest, DiskNonce, Epoch, Incarnation, Index, NodeId, View},
     journal::SnapshotSeal,
     level,
+    membership::Addresses,
     message::Launch,
 };
 use alloc::{boxed::Box, vec::Vec};
@@ -188,6 +189,22 @@ pub enum PeerMessage<P = Batch> {
     },
     /// Tells how the sender was started. Sent once on each link, and only to members that support protocol version 3.
     Launched(Box<Launch>),
+    /// Repeated on links at which one end has no vote, if both support protocol version 6.
+    Standing(Box<Standing>),
+}
+
+/// How far a disk has come in the log, and whether it waits for a vote.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Standing {
+    pub disk: DiskNonce,
+    /// The epoch that it has entered.
+    pub epoch: Epoch,
+    /// It holds everything up to here.
+    pub commit_index: Index,
+    /// Whether it has no vote, and has not been removed.
+    pub wants_vote: bool,
+    /// Its own addresses, from its options.
+    pub addresses: Addresses,
 }
 
 /// The result of forwarding commands.
@@ -250,6 +267,7 @@ impl<P> PeerMessage<P> {
                 | PeerMessage::SnapshotAck { .. }
                 | PeerMessage::SnapshotChunk { .. }
                 | PeerMessage::Launched(_)
+                | PeerMessage::Standing(_)
         )
     }
 
@@ -271,6 +289,7 @@ impl<P> PeerMessage<P> {
             | PeerMessage::HeartbeatAck { view, .. }
             | PeerMessage::HighWater { view, .. } => *view,
             PeerMessage::Promise(promise) => promise.view,
+            PeerMessage::Standing(standing) => View::first_of(standing.epoch),
             PeerMessage::Entries { leading, .. } => leading.as_ref().map_or(View::ZERO, |leading| leading.0),
             PeerMessage::Hello(_)
             | PeerMessage::Launched(_)

@@ -16,7 +16,7 @@ pub struct Status {
     pub incarnation: Incarnation,
     /// The cluster's id, once it is founded.
     pub cluster: Option<ClusterId>,
-    /// One of opening, founding, follower, pre-candidate (pre-vote), candidate, recovering, leader, stopping.
+    /// One of opening, founding, learner, follower, pre-candidate (pre-vote), candidate, recovering, leader, stopping.
     pub role: String,
     /// The highest view that it has promised.
     pub view: View,
@@ -49,7 +49,7 @@ pub struct Status {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Report {
     pub status: Status,
-    /// The client addresses of the members, as configured at this node.
+    /// The client addresses of the members, as far as this node knows.
     pub client_addresses: BTreeMap<NodeId, String>,
     /// Commands that wait to be proposed.
     pub queued: Filled,

@@ -24,6 +24,7 @@ use crate::{
     ids::{ConnectionId, Epoch, Index, NodeId, Revision, View},
     interface::{CloseReason, Fault, Ignored, Input, Note, Output, ReadDisk, Timer},
     journal::{Entered, Journal, JournalError, Recovered, SnapshotSeal, Ticket},
+    membership::{Addresses, Roster},
     message::{ClientRequest, Filled, Host, InForce, LinkRefusal, Report, Status, Voters},
     options::{BadOption, NodeConfig},
     replica::{
@@ -37,7 +38,11 @@ use crate::{
     },
     time::Time,
 };
-use alloc::{collections::BTreeSet, string::ToString, vec::Vec};
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    string::{String, ToString},
+    vec::Vec,
+};
 use core::fmt;
 use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
 use ready_reads::ReadyReads;
@@ -50,7 +55,7 @@ use watches::Watches;
 pub enum OpenError {
     /// An option is out of bounds.
     Option(BadOption),
-    /// The node is not among the members of the configuration.
+    /// The node is not among the first members, and its disk has not joined a running cluster either.
     NotAMember(NodeId),
     /// The journal cannot be opened.
     Journal(JournalError),
@@ -186,9 +191,6 @@ impl<S: Service> Node<S> {
     ) -> Result<Self, OpenError> {
         config.options.check().map_err(OpenError::Option)?;
         config.options.check_for(&config.configuration).map_err(OpenError::Option)?;
-        if !config.configuration.members().contains(&config.node) {
-            return Err(OpenError::NotAMember(config.node));
-        }
         let genesis = config.configuration.genesis_hash();
         service.configure(&config.configuration);
         let blank = Machine::new(service, config.configuration.session_ttl());
@@ -197,6 +199,9 @@ impl<S: Service> Node<S> {
         let (mut journal, mut recovered) =
             Journal::open_with(config.node, genesis, config.options.journal.clone(), disk, &mut restore)
                 .map_err(OpenError::Journal)?;
+        if recovered.identity.founded.is_none() && !config.configuration.members().contains(&config.node) {
+            return Err(OpenError::NotAMember(config.node));
+        }
         if journal.level() > config.options.level {
             return Err(OpenError::Level(journal.level()));
         }
@@ -219,7 +224,7 @@ impl<S: Service> Node<S> {
         let (machine, history) = restored.unwrap_or_else(nothing);
         let revision = machine.revision();
         let opened = opened_notes(&recovered);
-        let stretch = voting_on(&config.configuration, &recovered).ok_or(OpenError::Configuration)?;
+        let stretch = voting_on(&config.configuration, &recovered, journal.level()).ok_or(OpenError::Configuration)?;
         let replica = Replica::new(&config, recovered, (history.clone(), stretch), journal.ticket(), now, &mut rng);
         Ok(Self {
             config,
@@ -372,7 +377,7 @@ impl<S: Service> Node<S> {
             role: role.to_string(),
             view: self.replica.promised(),
             leader: self.replica.leader(),
-            members: self.config.configuration.members().to_vec(),
+            members: self.configuration().members().to_vec(),
             reachable: self.replica.reachable().iter().collect(),
             commit_index: self.replica.log().commit_index(),
             applied: self.applied,
@@ -406,12 +411,32 @@ impl<S: Service> Node<S> {
         self.replica.voters()
     }
 
+    /// Whether the disk of this node has a vote in its epoch.
+    pub fn votes(&self) -> bool {
+        self.replica.votes()
+    }
+
+    /// The members and the learners, as far as this node knows them.
+    pub fn roster(&self) -> Roster {
+        self.replica.roster(self.now, &self.config.configuration)
+    }
+
+    /// The addresses of the members in the epoch of this node. They may change with [`Note::Entered`] and
+    /// [`Note::Installed`].
+    pub fn addresses(&self) -> BTreeMap<NodeId, Addresses> {
+        self.replica.addresses()
+    }
+
+    fn client_addresses(&self) -> BTreeMap<NodeId, String> {
+        self.addresses().into_iter().filter_map(|(id, addresses)| Some((id, addresses.client?))).collect()
+    }
+
     /// The status with the fill levels of queue and log.
     pub fn report(&self) -> Report {
         let options = &self.config.options;
         Report {
             status: self.status(),
-            client_addresses: options.client_addresses.clone(),
+            client_addresses: self.client_addresses(),
             queued: Filled { used: self.replica.queued() as u64, limit: options.queue_max as u64 },
             kept: Filled { used: self.replica.log().len(), limit: options.length },
             launches: self.replica.launches(),
@@ -570,7 +595,7 @@ impl<S: Service> Node<S> {
             let index = self.applied.next();
             let batch = self.replica.log().committed(index).expect("everything up to the commit index is here");
             self.machine.apply(index, batch, out, &mut self.answers);
-            self.history.see(index, batch);
+            self.machine.follow(&mut self.history, batch);
             self.applied = index;
             self.watches.see_changes(self.machine.service());
             let (digest, log_time, state_hash) = (batch.digest(), self.machine.log_time(), self.machine.state_hash());
@@ -621,14 +646,15 @@ impl<S: Service> Node<S> {
     }
 }
 
-/// The stretch of the log on which a disk votes; `None` if its configuration does not follow from `genesis`.
-fn voting_on(genesis: &Configuration, recovered: &Recovered) -> Option<Stretch> {
-    let Some(Entered { first, draft, disks }) = recovered.identity.entered.as_deref() else {
+/// The stretch of the log on which a disk of this level votes, without addresses; `None` if its configuration does not
+/// follow from `genesis`.
+fn voting_on(genesis: &Configuration, recovered: &Recovered, level: u32) -> Option<Stretch> {
+    let Some(Entered { first, draft, disks, .. }) = recovered.identity.entered.as_deref() else {
         return Some(Stretch::genesis(genesis.clone()));
     };
-    let configuration = genesis.changed_to(draft.clone(), disks).ok()?;
+    let configuration = genesis.changed_to(draft.clone(), disks, level).ok()?;
     let epoch = recovered.identity.promised.epoch();
-    Some(Stretch { epoch, first: *first, configuration, disks: disks.clone() })
+    Some(Stretch { epoch, first: *first, configuration, disks: disks.clone(), addresses: Vec::new() })
 }
 
 fn opened_notes(recovered: &Recovered) -> Vec<Note> {

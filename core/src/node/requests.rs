@@ -3,7 +3,6 @@
 use super::{Node, Phase};
 use crate::{
     batch::Command,
-    configuration::Change,
     histogram::Latencies,
     ids::ConnectionId,
     interface::Output,
@@ -40,18 +39,18 @@ impl<S: Service> Node<S> {
             | ClientRequest::Report { .. }
             | ClientRequest::Members { .. }
             | ClientRequest::Configuration { .. }
-            | ClientRequest::Voters { .. } => {
-                return reply(out, self.tell(&request));
-            }
+            | ClientRequest::Voters { .. }
+            | ClientRequest::Roster { .. } => return reply(out, self.tell(&request)),
             ClientRequest::Suggest { tag } => {
                 if self.phase == Phase::Running {
                     self.with_turn(out, Replica::suggested);
                 }
                 return reply(out, ClientResponse::Done { tag });
             }
-            ClientRequest::Transfer { .. } | ClientRequest::Change { .. } | ClientRequest::ChangeVoters { .. } => {
-                return self.command(out, connection, &request);
-            }
+            ClientRequest::Transfer { .. }
+            | ClientRequest::Change { .. }
+            | ClientRequest::ChangeVoters { .. }
+            | ClientRequest::ChangeMembers { .. } => return self.command(out, connection, &request),
             ClientRequest::Watch { .. } | ClientRequest::WatchCredit { .. } | ClientRequest::Unwatch { .. } => {
                 let response = self.watch(connection, &request);
                 return out.extend(response.map(|response| Output::Reply { connection, response }));
@@ -106,14 +105,10 @@ impl<S: Service> Node<S> {
             let (request, refusal) = (command.key(), Refusal::NotReady);
             return out.push(Output::Reply { connection, response: ClientResponse::Refused { request, refusal } });
         }
-        self.with_turn(out, |replica, turn| match command {
-            ClientRequest::Transfer { tag, to } => replica.transfer_asked(turn, (connection, *tag), *to),
-            ClientRequest::Change { tag, epoch, draft } => {
-                let change = Change { epoch: *epoch, draft: (**draft).clone(), disks: Vec::new() };
-                replica.change_asked(turn, (connection, *tag), &change);
-            }
-            ClientRequest::ChangeVoters { tag, change } => replica.change_asked(turn, (connection, *tag), change),
-            _ => unreachable!("other requests are no commands"),
+        self.with_turn(out, |replica, turn| match (command, command.change()) {
+            (ClientRequest::Transfer { tag, to }, _) => replica.transfer_asked(turn, (connection, *tag), *to),
+            (_, Some((tag, change, force))) => replica.change_asked(turn, (connection, tag), &change, force),
+            (_, None) => unreachable!("other requests are no commands"),
         });
     }
 
@@ -141,12 +136,13 @@ impl<S: Service> Node<S> {
                 tag,
                 node: self.config.node,
                 cluster: self.replica.cluster().map(|id| ClusterFacts::new(id, self.replica.configuration())),
-                members: self.config.options.client_addresses.clone(),
+                members: self.client_addresses(),
             },
             ClientRequest::Configuration { tag } => {
                 ClientResponse::Configuration { tag, configuration: Box::new(self.replica.in_force()) }
             }
             ClientRequest::Voters { tag } => ClientResponse::Voters { tag, voters: Box::new(self.replica.voters()) },
+            ClientRequest::Roster { tag } => ClientResponse::Roster { tag, roster: Box::new(self.roster()) },
             _ => unreachable!("other requests are `Work`"),
         }
     }

@@ -12,7 +12,6 @@ use crate::{
     ids::{ConnectionId, Index},
     interface::{Note, Output},
     journal::SnapshotSeal,
-    level,
     message::{ClientRequest, ClientResponse, DurableSnapshot, Refusal},
     replica::{Replica, snapshot::Arrived},
     service::{
@@ -140,9 +139,7 @@ impl<S: Service> Node<S> {
             self.restored = restored.filter(|(_, history)| history.level() <= self.config.options.level);
             good = self.restored.is_some();
             if let Some((_, history)) = &self.restored {
-                if history.level() > level::FIRST {
-                    self.journal.mark();
-                }
+                self.journal.mark(history.level());
                 self.journal.seal_snapshot();
             }
         }

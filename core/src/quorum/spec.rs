@@ -60,6 +60,13 @@ pub enum QuorumSpec {
     },
 }
 
+impl QuorumSpec {
+    /// Whether it gives each member a weight or a place, so that it does not fit other members.
+    pub fn describes_members(&self) -> bool {
+        matches!(self, QuorumSpec::Weighted { .. } | QuorumSpec::Grid { .. } | QuorumSpec::Explicit { .. })
+    }
+}
+
 impl fmt::Display for QuorumSpec {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

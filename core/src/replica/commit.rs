@@ -298,7 +298,7 @@ impl Replica {
     /// sends a batch to one of them, and it travels on around the ring. A member that finds nothing reaches the leader
     /// in the end.
     fn neighbour(&mut self, now: Time) -> Option<NodeId> {
-        let within_reach = self.links.sources();
+        let within_reach = self.sources();
         let answering = within_reach.difference(self.learner.silent_at(now, self.options.election_timeout));
         let step = |node: &NodeId| ring_step(self.me, *node);
         let further = answering.iter().filter(|node| step(node) > self.learner.passed).min_by_key(step);
@@ -335,7 +335,7 @@ impl Replica {
         }
         // Only the leader can say when an incomplete log is repaired. Any member can send entries.
         let incomplete = self.incomplete.as_ref().is_some_and(|incomplete| incomplete.until.is_none());
-        let within_reach = self.links.sources();
+        let within_reach = self.sources();
         let answering = within_reach.difference(self.learner.silent_at(turn.now, self.options.election_timeout));
         let leader = self.following.filter(|leader| *leader != self.me && (incomplete || answering.contains(*leader)));
         let next = || next_after(answering, last).or_else(|| next_after(within_reach, last));

@@ -139,7 +139,7 @@ impl Replica {
     }
 
     /// Whether a member is likely to answer. A leader judges by its acknowledgements, a delegate by the link alone.
-    fn is_healthy(&self, now: Time, node: NodeId) -> bool {
+    pub(super) fn is_healthy(&self, now: Time, node: NodeId) -> bool {
         let heard = match &self.role {
             Role::Leader(leader) => self.is_heard(leader, now, node),
             _ => true,

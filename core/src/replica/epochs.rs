@@ -23,9 +23,11 @@
 //! 5. *Reads.* When the commit index of a replica reaches a boundary, every confirmation of a read ends, and all reads
 //!    that are not answered yet are confirmed anew in the next epoch. Leases end with their epoch, both those held and
 //!    those granted.
-//! 6. *Disks.* An epoch names the one disk that votes for each member, and a disk votes only in an epoch that names it.
-//!    A change gives the vote of a lost disk to one that has joined since. That one enters like every other member,
-//!    with everything before the epoch. [`super::links`] says why its votes are not taken for those of the lost disk.
+//! 6. *Disks.* An epoch names its members and the one disk that votes for each, and a disk votes only in an epoch that
+//!    names it. A change gives a vote to a disk that has joined, as a new member or in place of a lost disk. That one
+//!    enters like every other member, with everything before the epoch. [`super::links`] says why its votes are not
+//!    taken for those of an earlier disk with its id. A leader without a vote in the next epoch steps down.
+//! 7. *Leaving.* A disk that has lost its vote stops when the new voters can do without it: see [`super::learners`].
 //!
 //! # Why it is safe
 //! - *Agreement*: all members agree which entries an epoch decides, because they agree on the log up to there. Only
@@ -54,24 +56,17 @@
 
 use super::{
     Replica, Role,
-    leader::Leader,
     lease::Grants,
-    transfer::respond,
     turn::{Effect, Turn},
 };
 use crate::{
-    batch::Batch,
-    configuration::{Change, Configuration, Stretch},
-    ids::{ConnectionId, DiskNonce, Epoch, Index, NodeId, NodeSet, View},
+    configuration::{Configuration, Stretch},
+    ids::{Epoch, Index, NodeId, NodeSet, View},
     interface::{Ignored, Note, StepDown},
     journal::Entered,
     level,
-    message::{InForce, PeerMessage, Refusal, Voters},
+    message::{InForce, PeerMessage, Voters},
     time::Time,
-};
-use alloc::{
-    format,
-    string::{String, ToString},
 };
 
 /// Number of bits in the number of a question below the epoch.
@@ -81,11 +76,15 @@ const QUESTION_BITS: u32 = 40;
 #[derive(Clone, Debug)]
 pub(super) struct Epochs {
     /// The first index that this epoch decides. Everything below it is committed.
-    first: Index,
+    pub(super) first: Index,
     /// Set while the end of the epoch is being recorded: the commit index in that record.
     recording: Option<Index>,
     /// Whether the identity that enters the epoch is not durable yet.
-    entering: bool,
+    pub(super) entering: bool,
+    /// Whether this disk had a vote in an earlier epoch and has none now, in a cluster of level 3.
+    pub(super) is_removed: bool,
+    /// When a removed member stops.
+    pub(super) leaves_at: Option<Time>,
     /// The latest view that a peer has named, if its epoch was a later one.
     heard: View,
     /// The latest `Prepare` of a later epoch: its sender, and the first index asked for.
@@ -93,8 +92,8 @@ pub(super) struct Epochs {
 }
 
 impl Epochs {
-    pub(super) fn new(first: Index) -> Self {
-        Self { first, recording: None, entering: false, heard: View::ZERO, kept: None }
+    pub(super) fn new(first: Index, is_removed: bool) -> Self {
+        Self { first, recording: None, entering: false, is_removed, leaves_at: None, heard: View::ZERO, kept: None }
     }
 }
 
@@ -120,6 +119,11 @@ impl Replica {
         Voters { in_force: self.in_force(), level: self.log.history().level(), disks, learners, founded }
     }
 
+    /// Whether this disk has a vote in this epoch.
+    pub fn votes(&self) -> bool {
+        self.links.votes()
+    }
+
     /// The last index that this epoch decides, if a change is committed.
     #[inline]
     pub(super) fn boundary(&self) -> Option<Index> {
@@ -142,6 +146,14 @@ impl Replica {
     /// fetched, because the voters of this one cannot decide them.
     pub(super) fn may_stand(&self) -> bool {
         !self.has_lost_state() && self.log.commit_index().next() >= self.epochs.first && self.takes_part()
+    }
+
+    /// The peers to ask for committed entries.
+    pub(super) fn sources(&self) -> NodeSet {
+        // The voters that this replica knows may all be gone, and it takes the present ones for learners.
+        let may_be_behind = !self.links.votes() || self.epochs.heard.epoch() > self.epoch();
+        let voters = self.links.verified();
+        if may_be_behind || voters.is_empty() { self.links.known() } else { voters }
     }
 
     // ---- Entering the next epoch.
@@ -174,13 +186,16 @@ impl Replica {
             // Another epoch has ended meanwhile. Its end is recorded first.
             return;
         }
-        let Stretch { epoch, first, configuration, disks } = next.clone();
-        self.links.enter(&disks);
+        let Stretch { epoch, first, configuration, disks, .. } = next.clone();
+        let had_vote = self.links.votes() || self.epochs.is_removed;
+        self.links.enter(configuration.quorums().members(), &disks);
+        let is_removed = had_vote && !self.links.votes() && self.log.history().level() >= level::MEMBERS;
+        (self.epochs.is_removed, self.epochs.leaves_at) = (is_removed, None);
         let opening = View::first_of(epoch);
         // If another member has stood in that epoch, this one has not led the last view of the old one.
         let stands = matches!(self.role, Role::Leader(_)) && self.links.votes() && self.epochs.heard <= opening;
         let view = if stands { View { round: opening.round + 1, node: self.me } } else { opening };
-        turn.journal.enter(view, Entered { first, draft: configuration.draft().clone(), disks });
+        turn.journal.enter(view, Entered { first, draft: configuration.draft().clone(), disks, is_removed });
         self.configuration = configuration;
         (self.epochs.first, self.epochs.entering) = (first, true);
         self.grants = Grants::none();
@@ -296,88 +311,5 @@ impl Replica {
         self.following = Some(from);
         self.learner.hear_of_all(commit_index);
         self.fetch_if_missing(turn, from);
-    }
-
-    // ---- Changes.
-
-    /// An operator asks for a change. If it is accepted, the leader proposes it next. Whether it takes effect shows in
-    /// the configuration.
-    pub fn change_asked(&mut self, turn: &mut Turn, who: (ConnectionId, u64), change: &Change) {
-        let result = self.take_change(turn, change);
-        respond(turn, who, result);
-    }
-
-    fn take_change(&mut self, turn: &Turn, change: &Change) -> Result<(), Refusal> {
-        let Role::Leader(leader) = &self.role else { return Err(self.not_leader()) };
-        let Change { epoch, draft, disks } = change;
-        let has_disks = disks.is_empty() || self.links.disks() == *disks;
-        if *epoch == self.epoch() && self.configuration.draft() == draft && has_disks {
-            // A repeated request.
-            return Ok(());
-        }
-        let objection = self.objection_to(turn, leader, change);
-        if let Some(why) = objection.or_else(|| self.objection_to_disks(turn, leader, disks)) {
-            return Err(Refusal::NoChange(why));
-        }
-        self.role.leader_mut().change = Some(Batch::change(change));
-        Ok(())
-    }
-
-    /// Why this leader does not propose a change. Safety does not depend on it: a change that is committed anyway takes
-    /// effect, or has none.
-    fn objection_to(&self, turn: &Turn, leader: &Leader, change: &Change) -> Option<String> {
-        let Change { epoch, draft, disks } = change;
-        let in_flight = (self.log.commit_index().next().0..=leader.window.last().0).map(Index);
-        let is_changing = || in_flight.clone().any(|index| self.log.held(index).is_change());
-        if !leader.opened || leader.successor.is_some() {
-            return Some("the leader is changing".to_string());
-        }
-        if leader.change.is_some() || self.boundary().is_some() || is_changing() {
-            return Some("another change is under way".to_string());
-        }
-        if *epoch != self.epoch().next() {
-            return Some(format!("epoch {} is in force, so {epoch} cannot be the next one", self.epoch()));
-        }
-        if *epoch > View::EPOCH_MAX {
-            return Some(format!("it can change at most {} times", View::EPOCH_MAX));
-        }
-        let changed = match self.configuration.changed_to(draft.clone(), disks) {
-            Ok(changed) => changed,
-            Err(error) => return Some(error.to_string()),
-        };
-        if let Err(error) = self.options.check_for(&changed) {
-            return Some(error.to_string());
-        }
-        let level = Batch::change(change).level();
-        if level > self.options.level {
-            return Some(format!("{} must not use level {level}: see `level` in its configuration", self.me));
-        }
-        if let Some(old) = self.links.older_than(level::protocol(level)) {
-            return Some(format!("the program of {old} is too old for changes; upgrade it first"));
-        }
-        let answer = self.members().iter().filter(|node| *node == self.me || self.is_heard(leader, turn.now, *node));
-        let answer: NodeSet = answer.collect();
-        let quorums = changed.quorums();
-        let suffices = quorums.has_phase1_quorum(answer) && quorums.has_phase2_quorum(answer);
-        (!suffices).then(|| format!("only {answer} answer, and the new quorums would need more members"))
-    }
-
-    /// Why this leader does not give votes to new disks. They must be connected and up to date, and the disks that they
-    /// replace must be silent. Safety does not depend on this either.
-    fn objection_to_disks(&self, turn: &Turn, leader: &Leader, disks: &[DiskNonce]) -> Option<String> {
-        let (before, settled) = (self.links.disks(), turn.now - self.options.election_timeout);
-        let changes = self.members().iter().zip(&before).zip(disks).filter(|((_, before), disk)| before != disk);
-        for ((id, before), disk) in changes {
-            if self.links.learners().all(|learner| learner != (id, *disk)) {
-                return Some(format!("disk {disk} is not connected as {id}"));
-            }
-            if !leader.has_samples() || !self.links.is_up_to_date(id, settled) {
-                return Some(format!("disk {disk} is not up to date yet"));
-            }
-            if id == self.me || self.is_heard(leader, turn.now, id) {
-                return Some(format!("{id} answers, with disk {before}; stop that process first"));
-            }
-        }
-        None
     }
 }

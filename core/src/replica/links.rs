@@ -16,10 +16,10 @@
 //!
 //! # Disks without a vote
 //! In each epoch one disk votes for each member: at first the one that took part in the founding, later the one that a
-//! change names. A disk of the same cluster without a vote is a *learner*: a new one that joins in place of a lost
-//! disk, or one that was replaced. A new one knows the founding, which an emptied directory does not. It follows the
-//! log and hands it out, and says nothing else. A link belongs to the disk that said `Hello` on it last, and its votes
-//! count only if that disk votes.
+//! change names. A disk of the same cluster without a vote is a *learner*: a new one that has joined, with the id of a
+//! lost disk or with any other, or one that was removed. A new one knows the founding, which an emptied directory does
+//! not. It follows the log and hands it out ([`super::learners`]). A link belongs to the disk that said `Hello` on it
+//! last, and its votes count only if that disk votes.
 //!
 //! # Why a vote cannot be mistaken for one of another disk
 //! - *Within an epoch* a member id means one disk. Other disks send no votes in that epoch, because each disk knows the
@@ -38,11 +38,12 @@ use super::{
     turn::{Effect, Turn},
 };
 use crate::{
+    configuration::Stretch,
     ids::{ClusterId, DiskNonce, Epoch, Incarnation, NodeId, NodeSet, View},
     interface::{Fault, Ignored, Note},
     journal::Identity,
     level,
-    message::{Founded, Hello, Launch, LinkRefusal, PeerMessage},
+    message::{Founded, Hello, Launch, LinkRefusal, PeerMessage, Standing},
     options::NodeConfig,
     time::Time,
 };
@@ -78,13 +79,13 @@ pub(super) struct Links {
     learners: NodeSet,
     up: NodeSet,
     members: NodeSet,
-    /// In the order of `members`.
+    /// By id, up to the highest one that has been a member or has said `Hello`.
     peers: Vec<Peer>,
 }
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 struct Peer {
-    /// The disk that votes for this member.
+    /// The disk that votes under this id.
     voter: Option<DiskNonce>,
     /// The disk that said a valid `Hello` on the link last.
     linked: Option<DiskNonce>,
@@ -98,19 +99,27 @@ struct Peer {
     version: Option<u16>,
     /// How it was started, if it has sent that. Kept when the member goes down, because operators need it then.
     launch: Option<Box<Launch>>,
+    /// The latest report of the disk on the link, and when it arrived.
+    standing: Option<(Box<Standing>, Time)>,
 }
 
+/// A peer of which nothing is known.
+static UNKNOWN: Peer = Peer {
+    voter: None,
+    linked: None,
+    seen: BTreeMap::new(),
+    lagged: Time::ZERO,
+    left: None,
+    version: None,
+    launch: None,
+    standing: None,
+};
+
 impl Links {
-    /// `disks` are those that vote in the present epoch. If there are none, those that founded the cluster do.
-    pub(super) fn new(config: &NodeConfig, identity: &Identity, disks: &[DiskNonce]) -> Self {
-        let members: NodeSet = config.configuration.members().iter().copied().collect();
-        let mut peers = alloc::vec![Peer::default(); members.len()];
-        let founders = identity.founded.as_ref().map_or(&[][..], |(_, nonces)| nonces.as_slice());
-        for (peer, nonce) in peers.iter_mut().zip(if disks.is_empty() { founders } else { disks }) {
-            peer.voter = Some(*nonce);
-        }
-        let own = *peers[members.rank(config.node)].voter.get_or_insert(identity.nonce);
-        Self {
+    /// The links of a disk that votes on `stretch`, or waits there for a vote.
+    pub(super) fn new(config: &NodeConfig, identity: &Identity, stretch: &Stretch) -> Self {
+        let members = stretch.configuration.quorums().members();
+        let mut links = Self {
             me: config.node,
             nonce: identity.nonce,
             version: level::protocol(config.options.level),
@@ -119,13 +128,19 @@ impl Links {
             founding: identity.founded.clone(),
             complete: identity.founded.is_some() && identity.promised > View::ZERO,
             agreed: NodeSet::EMPTY,
-            votes: own == identity.nonce,
+            votes: true,
             verified: NodeSet::EMPTY,
             learners: NodeSet::EMPTY,
             up: NodeSet::EMPTY,
             members,
-            peers,
+            peers: Vec::new(),
+        };
+        match &identity.founded {
+            Some((_, founders)) if stretch.disks.is_empty() => links.enter(members, founders),
+            Some(_) => links.enter(members, &stretch.disks),
+            None => links.peer_mut(config.node).voter = Some(identity.nonce),
         }
+        links
     }
 
     // ---- Disks with and without a vote.
@@ -147,18 +162,32 @@ impl Links {
 
     /// Whether the other end of the link has said a valid `Hello`.
     pub(super) fn is_known(&self, peer: NodeId) -> bool {
-        self.verified.contains(peer) || self.learners.contains(peer)
+        self.known().contains(peer)
     }
 
-    /// The members to ask for committed entries.
-    pub(super) fn sources(&self) -> NodeSet {
-        // A disk that joins may know none of those that vote by now.
-        if self.verified.is_empty() { self.learners } else { self.verified }
+    /// All peers that have said a valid `Hello`.
+    pub(super) fn known(&self) -> NodeSet {
+        self.verified.union(self.learners)
     }
 
     /// The disk that votes for each member, in their order. Empty until all are known.
     pub(super) fn disks(&self) -> Vec<DiskNonce> {
-        self.peers.iter().map(|peer| peer.voter).collect::<Option<_>>().unwrap_or_default()
+        self.members.iter().map(|id| self.voter(id)).collect::<Option<_>>().unwrap_or_default()
+    }
+
+    /// The disk that votes under this id.
+    pub(super) fn voter(&self, id: NodeId) -> Option<DiskNonce> {
+        self.peer(id).voter
+    }
+
+    /// The nonce of this disk.
+    pub(super) fn nonce(&self) -> DiskNonce {
+        self.nonce
+    }
+
+    /// The ids of the connected disks without a vote.
+    pub(super) fn learner_ids(&self) -> NodeSet {
+        self.learners
     }
 
     /// The connected disks without a vote.
@@ -168,24 +197,48 @@ impl Links {
 
     /// A peer asks for old entries, so its disk is not up to date.
     pub(super) fn lags(&mut self, peer: NodeId, now: Time) {
-        self.peers[self.members.rank(peer)].lagged = now;
+        self.peer_mut(peer).lagged = now;
     }
 
-    /// Whether the learner of this member has asked for no old entries since `time`.
-    pub(super) fn is_up_to_date(&self, peer: NodeId, time: Time) -> bool {
-        self.learners.contains(peer) && self.peer(peer).lagged <= time
+    /// When the disk on the link last asked for old entries, or connected.
+    pub(super) fn lagged(&self, peer: NodeId) -> Time {
+        self.peer(peer).lagged
     }
 
-    /// An epoch begins in which these disks vote. If there are none, they stay the same.
-    pub(super) fn enter(&mut self, disks: &[DiskNonce]) {
-        for (id, disk) in self.members.iter().zip(disks) {
-            let peer = &mut self.peers[self.members.rank(id)];
-            if peer.voter.replace(*disk) != Some(*disk) {
-                peer.left = None;
+    /// When the link to the disk that votes under this id last ended.
+    pub(super) fn left(&self, id: NodeId) -> Option<Time> {
+        self.peer(id).left
+    }
+
+    /// Stores a report, unless it is a late one of another disk.
+    pub(super) fn record(&mut self, from: NodeId, standing: Box<Standing>, now: Time) {
+        let peer = self.peer_mut(from);
+        if peer.linked == Some(standing.disk) {
+            peer.standing = Some((standing, now));
+        }
+    }
+
+    /// The latest report of the disk on the link, and when it arrived.
+    pub(super) fn standing(&self, id: NodeId) -> Option<(&Standing, Time)> {
+        let Peer { standing, linked, .. } = self.peer(id);
+        standing.as_ref().filter(|(standing, _)| Some(standing.disk) == *linked).map(|(it, at)| (&**it, *at))
+    }
+
+    /// An epoch begins in which `disks` vote for `members`. Without disks, both stay the same.
+    pub(super) fn enter(&mut self, members: NodeSet, disks: &[DiskNonce]) {
+        if disks.is_empty() {
+            return;
+        }
+        for id in self.members.union(members).iter() {
+            let disk = disks.get(members.rank(id)).copied().filter(|_| members.contains(id));
+            let peer = self.peer_mut(id);
+            if peer.voter != disk {
+                (peer.voter, peer.left) = (disk, None);
                 self.sort(id);
             }
         }
-        self.votes = self.peer(self.me).voter == Some(self.nonce);
+        self.members = members;
+        self.votes = self.voter(self.me) == Some(self.nonce);
     }
 
     /// Counts the other end of the link among the voters, the learners, or neither.
@@ -199,10 +252,10 @@ impl Links {
 
     /// A valid `Hello` has arrived. Returns whether the link has just become that disk's.
     fn meet(&mut self, from: NodeId, hello: &Hello, now: Time) -> bool {
-        let is_up = self.up.contains(from);
-        let peer = &mut self.peers[self.members.rank(from)];
+        let (is_up, is_founding) = (self.up.contains(from), self.founding.is_none());
+        let peer = self.peer_mut(from);
         peer.version = Some(hello.versions.1);
-        if self.founding.is_none() {
+        if is_founding {
             peer.voter = Some(hello.nonce);
         }
         peer.seen.insert(hello.nonce, hello.incarnation);
@@ -223,14 +276,14 @@ impl Links {
     /// `peer` sent a message that the disk known for its link cannot have sent: a delayed `Hello` was taken for a new
     /// one. The link is unverified until the peer answers another `Hello`.
     pub(super) fn doubt(&mut self, peer: NodeId) {
-        self.peers[self.members.rank(peer)].linked = None;
+        self.peer_mut(peer).linked = None;
         self.sort(peer);
     }
 
     /// The link to `peer` ends, or begins anew.
     fn unlink(&mut self, peer: NodeId, now: Time) {
         if self.verified.contains(peer) {
-            self.peers[self.members.rank(peer)].left = Some(now);
+            self.peer_mut(peer).left = Some(now);
         }
         self.doubt(peer);
     }
@@ -261,7 +314,15 @@ impl Links {
     // ---- Peers.
 
     fn peer(&self, id: NodeId) -> &Peer {
-        &self.peers[self.members.rank(id)]
+        self.peers.get(usize::from(id.0)).unwrap_or(&UNKNOWN)
+    }
+
+    fn peer_mut(&mut self, id: NodeId) -> &mut Peer {
+        let place = usize::from(id.0);
+        if self.peers.len() <= place {
+            self.peers.resize(place + 1, UNKNOWN.clone());
+        }
+        &mut self.peers[place]
     }
 
     /// The latest incarnation seen of the disk that votes.
@@ -270,15 +331,19 @@ impl Links {
         seen.get(voter.as_ref()?).copied()
     }
 
-    /// A member whose program does not speak this protocol version.
-    pub(super) fn older_than(&self, version: u16) -> Option<NodeId> {
-        let known = self.members.iter().zip(&self.peers);
-        known.filter(|(_, peer)| peer.version.is_some_and(|its| its < version)).map(|(id, _)| id).next()
+    /// Whether the program of a peer is known to support this level.
+    pub(super) fn supports(&self, id: NodeId, level: u32) -> bool {
+        self.peer(id).version.is_some_and(|version| version >= level::protocol(level))
+    }
+
+    /// Whether the program of a peer is known not to support this level.
+    pub(super) fn is_older_than(&self, id: NodeId, level: u32) -> bool {
+        self.peer(id).version.is_some() && !self.supports(id, level)
     }
 
     /// How the other members were started, for those that have sent it.
     pub(super) fn launches(&self) -> impl Iterator<Item = (NodeId, &Launch)> {
-        self.members.iter().zip(&self.peers).filter_map(|(id, peer)| Some((id, peer.launch.as_deref()?)))
+        self.members.iter().filter_map(|id| Some((id, self.peer(id).launch.as_deref()?)))
     }
 
     /// The reason to refuse `hello`, if there is one.
@@ -291,7 +356,7 @@ impl Links {
             Some(LinkRefusal::Version)
         } else if hello.genesis != self.genesis {
             Some(LinkRefusal::Genesis)
-        } else if hello.node != from {
+        } else if hello.node != from || !self.members.contains(from) && hello.founded.is_none() {
             Some(LinkRefusal::Stranger)
         } else if matches!((&self.founding, &hello.founded), (Some(ours), Some(theirs)) if ours != theirs) {
             Some(LinkRefusal::Cluster)
@@ -327,7 +392,7 @@ impl Replica {
 
     /// Records that a link came up or went down. `speaks` is false until [`Replica::start`], which says hello itself.
     pub fn link(&mut self, turn: &mut Turn, peer: NodeId, up: bool, speaks: bool) {
-        if !self.others().contains(peer) {
+        if !self.is_peer(peer) {
             return turn.ignore(Ignored::Stranger);
         }
         // The peer may have restarted.
@@ -345,7 +410,7 @@ impl Replica {
 
     /// Repeats `Hello` on links whose peer has not answered.
     pub(super) fn greet(&mut self, turn: &mut Turn) {
-        let silent = self.links.up.difference(self.links.verified.union(self.links.learners));
+        let silent = self.links.up.difference(self.links.known());
         // A peer may have taken a delayed `Hello` of the old disk for a new one. Votes would show that, but a learner
         // sends none.
         let asked = if self.is_running() && self.links.votes() { silent } else { self.links.up };
@@ -377,6 +442,10 @@ impl Replica {
             turn.note(Note::RefusedLink { peer: from, why });
             let (nonce, incarnation) = (hello.nonce, hello.incarnation);
             return turn.send(NodeSet::only(from), PeerMessage::Refused { nonce, incarnation, why });
+        }
+        if self.links.founding.is_none() && !self.members().contains(from) {
+            // Only the first members take part in the founding. A learner repeats its `Hello`.
+            return turn.ignore(Ignored::NotRunning);
         }
         if let Some((_, nonces)) = &hello.founded
             && self.links.founding.is_none()
@@ -416,8 +485,7 @@ impl Replica {
         if !launch.is_printable() {
             return turn.ignore(Ignored::OutOfRange);
         }
-        let rank = self.links.members.rank(from);
-        self.links.peers[rank].launch = Some(launch);
+        self.links.peer_mut(from).launch = Some(launch);
     }
 
     /// Step 1 of founding: every nonce is known, or a founded member has sent the list.
@@ -425,9 +493,9 @@ impl Replica {
         if self.links.founding.is_some() {
             return;
         }
-        let heard: Option<Vec<DiskNonce>> = self.links.peers.iter().map(|peer| peer.voter).collect();
+        let heard = Some(self.links.disks()).filter(|disks| !disks.is_empty());
         let Some(nonces) = told.as_ref().map(|(_, nonces)| nonces.clone()).or(heard) else { return };
-        if nonces.len() != self.links.peers.len() {
+        if nonces.len() != self.members().len() {
             return turn.ignore(Ignored::OutOfRange);
         }
         let cluster = self.configuration.cluster_id(&nonces);
@@ -436,7 +504,7 @@ impl Replica {
         {
             return turn.ignore(Ignored::Stranger);
         }
-        self.links.enter(&nonces);
+        self.links.enter(self.members(), &nonces);
         self.links.founding = Some((cluster, nonces.clone()));
         turn.journal.found(cluster, nonces);
         self.withheld.push(turn.journal, || Effect::Founded);

@@ -22,6 +22,8 @@
 //! | `divergence` | `Diverged` | compare state hashes between replicas |
 //! | `lease` | heartbeat acknowledgements | leader leases for reads |
 //! | `epochs` | the first message of a later epoch | changes of the configuration |
+//! | `changes` | an operator's request | the leader's precautions before a change |
+//! | `learners` | `Standing` | disks without a vote: those that wait for one, and those that were removed |
 //!
 //! The other files send nothing: `leader` (a leader's state, and log time), `timers`, `choice` (what a new leader must
 //! propose), `log` (the log in memory), `window` (proposals in flight), `latency` (of peers), `adaptive_thrifty` (is it
@@ -44,6 +46,7 @@
 
 mod adaptive_thrifty;
 mod batch_delay;
+mod changes;
 pub mod choice;
 mod commit;
 mod delegation;
@@ -52,6 +55,7 @@ mod epochs;
 mod forwarding;
 mod latency;
 pub mod leader;
+mod learners;
 mod lease;
 mod links;
 pub mod log;
@@ -182,15 +186,14 @@ impl Replica {
         let mut replica = Self {
             me: config.node,
             incarnation: identity.incarnation,
-            configuration: stretch.configuration,
-            epochs: Epochs::new(stretch.first),
+            epochs: Epochs::new(stretch.first, identity.entered.as_ref().is_some_and(|entered| entered.is_removed)),
             promised: identity.promised,
             promise_ticket: ticket,
             highest_round: identity.promised.round,
             role: Role::Follower,
             log,
             withheld: Withheld::default(),
-            links: Links::new(config, &identity, &stretch.disks),
+            links: Links::new(config, &identity, &stretch),
             learner: Learner::new(recovered.commit_index.max(stretch.first.minus(1))),
             delegations: Delegations::default(),
             forwards: Forwards::default(),
@@ -212,6 +215,7 @@ impl Replica {
             renewed: None,
             recorded_commit_index: recovered.commit_index,
             fault: None,
+            configuration: stretch.configuration,
             options,
         };
         if recovered.snapshot.is_none() && recovered.base > Index::ZERO {
@@ -223,9 +227,9 @@ impl Replica {
 
     // ---- Inputs.
 
-    /// Handles a message of a peer. Messages of strangers, and all but `Hello` on an unverified link, are ignored.
+    /// Handles a message of a peer. All but `Hello` on an unverified link are ignored.
     pub fn receive(&mut self, turn: &mut Turn, from: NodeId, message: PeerMessage) {
-        if from == self.me || !self.members().contains(from) {
+        if !self.is_peer(from) {
             return turn.ignore(Ignored::Stranger);
         }
         match message {
@@ -244,6 +248,7 @@ impl Replica {
         match message {
             PeerMessage::Hello(_) | PeerMessage::Refused { .. } => unreachable!("handled above"),
             PeerMessage::Launched(launch) => self.launched(turn, from, launch),
+            PeerMessage::Standing(standing) => self.standing_received(turn, from, standing),
             PeerMessage::PreVote { view } => self.pre_vote_asked(turn, from, view),
             PeerMessage::PreVoteReply { view, missing_leader, promised } => {
                 self.pre_vote_answered(turn, from, view, missing_leader, promised);
@@ -462,6 +467,11 @@ impl Replica {
 
     fn members(&self) -> NodeSet {
         self.configuration.quorums().members()
+    }
+
+    /// Whether a member or a learner can have this id.
+    fn is_peer(&self, id: NodeId) -> bool {
+        id != self.me && id.0 < NodeId::LIMIT
     }
 
     fn others(&self) -> NodeSet {

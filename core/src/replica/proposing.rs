@@ -18,6 +18,7 @@ use crate::{
     batch::{Batch, BatchBuilder, Command},
     ids::{ConnectionId, Digest, Index},
     interface::Note,
+    level,
     message::Refusal,
     time::Time,
 };
@@ -162,6 +163,10 @@ impl Replica {
         }
         leader.stamped = (log_time, turn.now);
         leader.counts_since = commit_index;
+        if self.log.history().level() >= level::MEMBERS {
+            // Removed members wait for the first entry of the epoch.
+            leader.fill_until(Some(self.epochs.first));
+        }
         let view = leader.view;
         turn.note(Note::WindowOpened { view, commit_index });
         self.heartbeat_due(turn);

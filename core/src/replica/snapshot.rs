@@ -138,7 +138,7 @@ impl Replica {
         }
         if self.snapshots.lost && !self.receives_snapshot() {
             let last = self.snapshots.asked.or(self.following);
-            self.snapshots.asked = next_after(self.links.sources(), last);
+            self.snapshots.asked = next_after(self.sources(), last);
             if let Some(peer) = self.snapshots.asked {
                 turn.send(NodeSet::only(peer), PeerMessage::SnapshotAsk { above: self.log.base() });
             }

@@ -89,6 +89,8 @@ impl Replica {
             self.retry_fetch(turn);
             self.retry_quorum_reads(turn);
             self.retry_read_index(turn);
+            self.report_standing(turn);
+            self.leave_if_removed(turn);
         }
     }
 

@@ -118,7 +118,8 @@ pub trait Service {
     /// Executes a request and appends the reply to `reply`, which may hold earlier replies.
     fn apply(&mut self, at: &Applied, request: &[u8], reply: &mut Vec<u8>);
 
-    /// Called before anything else, with the settings that all members share.
+    /// Called before anything else with the settings that all members share, and again between two batches when they
+    /// change.
     fn configure(&mut self, _configuration: &Configuration) {}
 
     /// The number of the current state. It never decreases, and grows with every request that changes what clients can

@@ -5,7 +5,7 @@
 //! stream   part, part, part, ...                     cut into blocks of a fixed size
 //! part     length 4, then that many bytes
 //! first    the head: index, log time, the configuration there, and the next one if the log names it by then; each with
-//!          the disks that vote under it, if any was replaced
+//!          the disks that vote under it and the addresses, once a change has named them
 //! then     sessions with their replies, then the service's own parts
 //! ```
 //! The stream depends only on the state at its index. So replicas that take a snapshot at the same index produce the
@@ -19,10 +19,12 @@ use super::{Captured, Machine, Service, session::Counting};
 use crate::{
     configuration::{Change, Configuration, ConfigurationDraft, ConfigurationHistory},
     ids::{DiskNonce, Epoch, Index},
+    level,
+    membership::Addresses,
     time::Time,
 };
 use alloc::vec::Vec;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 /// Maximum number of keys visited in one step. Keys created after the snapshot started are skipped, which also takes
 /// time.
@@ -44,44 +46,57 @@ struct Head {
 
 impl Head {
     /// The epoch of the first configuration follows the head, unless it is the first epoch. Then come the disks that
-    /// vote in each epoch, unless they founded the cluster.
+    /// vote in each epoch, and then the addresses in each, as far as the level of the cluster has them.
     fn encode<S: Service>(machine: &Machine<S>, history: &ConfigurationHistory) -> Vec<u8> {
         let (index, log_time, counting) = (machine.applied(), machine.log_time(), machine.counting());
-        let parts = history.parts();
-        let epoch = parts[0].1.epoch;
-        let (configurations, voters): (Vec<_>, Vec<Vec<DiskNonce>>) =
-            parts.into_iter().map(|(first, Change { draft, disks, .. })| ((first, draft), disks)).unzip();
+        let (parts, level) = (history.parts(), history.level());
+        let configurations = parts.iter().map(|(first, change)| (*first, change.draft.clone())).collect();
         let head = Self { index, log_time, counting, configurations };
         let mut part = postcard::to_allocvec(&head).expect("plain values encode");
-        let has_new_disks = voters.iter().any(|disks| !disks.is_empty());
-        if epoch > Epoch::ZERO || has_new_disks {
+        let epoch = parts[0].1.epoch;
+        if epoch > Epoch::ZERO || level > level::FIRST {
             part.extend_from_slice(&epoch.0.to_le_bytes());
         }
-        if has_new_disks { postcard::to_extend(&voters, part).expect("plain values encode") } else { part }
+        let (disks, addresses): (Vec<_>, Vec<_>) = parts.into_iter().map(|(_, it)| (it.disks, it.addresses)).unzip();
+        if level >= level::DISKS {
+            part = postcard::to_extend(&disks, part).expect("plain values encode");
+        }
+        if level >= level::MEMBERS {
+            part = postcard::to_extend(&addresses, part).expect("plain values encode");
+        }
+        part
     }
 
     /// Reads a head, and its configurations.
     fn read(part: &[u8]) -> Result<(Self, Vec<(Index, Change)>), BadSnapshot> {
         let (mut head, rest) = postcard::take_from_bytes::<Self>(part).map_err(|_| BadSnapshot)?;
         let configurations = core::mem::take(&mut head.configurations);
-        let nobody = || alloc::vec![Vec::new(); configurations.len()];
-        let (epoch, voters): (u32, Vec<Vec<DiskNonce>>) = match rest.split_first_chunk() {
-            None if rest.is_empty() => (0, nobody()),
-            Some((epoch, [])) if *epoch != [0; 4] => (u32::from_le_bytes(*epoch), nobody()),
-            Some((epoch, rest)) => match postcard::take_from_bytes(rest) {
-                Ok((voters, [])) => (u32::from_le_bytes(*epoch), voters),
-                _ => return Err(BadSnapshot),
-            },
-            None => return Err(BadSnapshot),
+        let (epoch, mut rest) = match rest.split_first_chunk() {
+            None if rest.is_empty() => (0, rest),
+            None | Some(([0, 0, 0, 0], [])) => return Err(BadSnapshot),
+            Some((epoch, rest)) => (u32::from_le_bytes(*epoch), rest),
         };
+        let disks: Vec<Vec<DiskNonce>> = take_lists(&mut rest, configurations.len())?;
+        let addresses: Vec<Vec<Addresses>> = take_lists(&mut rest, configurations.len())?;
         let counted = [head.index.0, head.log_time.0].iter().all(|count| *count <= COUNT_MAX);
-        if !counted || voters.len() != configurations.len() || epoch > u32::MAX / 2 {
+        if !counted || !rest.is_empty() || epoch > u32::MAX / 2 {
             return Err(BadSnapshot);
         }
-        let parts = configurations.into_iter().zip(voters).zip(epoch..);
-        let parts = parts.map(|(((first, draft), disks), epoch)| (first, Change { epoch: Epoch(epoch), draft, disks }));
+        let parts = configurations.into_iter().zip(disks.into_iter().zip(addresses)).zip((epoch..).map(Epoch));
+        let parts = parts
+            .map(|(((first, draft), (disks, addresses)), epoch)| (first, Change { epoch, draft, disks, addresses }));
         Ok((head, parts.collect()))
     }
+}
+
+/// Takes one list for each of `count` configurations. At the end of `bytes` all of them are empty.
+fn take_lists<T: DeserializeOwned + Clone>(bytes: &mut &[u8], count: usize) -> Result<Vec<Vec<T>>, BadSnapshot> {
+    if bytes.is_empty() {
+        return Ok(alloc::vec![Vec::new(); count]);
+    }
+    let (lists, rest): (Vec<Vec<T>>, _) = postcard::take_from_bytes(bytes).map_err(|_| BadSnapshot)?;
+    *bytes = rest;
+    if lists.len() == count { Ok(lists) } else { Err(BadSnapshot) }
 }
 
 /// Produces the snapshot of a [`Machine`]. The machine itself remembers which keys are already in the snapshot, so each
@@ -215,8 +230,9 @@ impl<S: Service> Restorer<S> {
                     Some(genesis) => ConfigurationHistory::from_parts(genesis, parts),
                     None => ConfigurationHistory::of_latest(parts),
                 };
-                self.history = Some(history.ok_or(BadSnapshot)?);
+                let history = self.history.insert(history.ok_or(BadSnapshot)?);
                 self.machine = self.machine.blank(head.index, head.log_time, head.counting);
+                self.machine.configure(&history.ahead(head.index).configuration);
             }
             read += 4 + length;
         }

@@ -54,7 +54,8 @@ impl Framed for ClientRequest {
     const KIND: Kind = Kind::Request;
     /// A request of 2 MiB with its head and header.
     const FRAME_MAX: usize = 33 << 16;
-    const HEADER_MAX: usize = 4 << 10;
+    /// A change with the longest addresses for 16 members.
+    const HEADER_MAX: usize = 16 << 10;
     type Header = ClientRequest<u32>;
 
     fn to_header<'m>(&'m self, payload: &mut dyn FnMut(&'m Bytes)) -> ClientRequest<u32> {
@@ -151,6 +152,7 @@ impl<P> PeerMessage<P> {
             PeerMessage::ReadIndexAsk { nonce } => PeerMessage::ReadIndexAsk { nonce },
             PeerMessage::ReadIndex { nonce, index } => PeerMessage::ReadIndex { nonce, index },
             PeerMessage::Launched(ref launch) => PeerMessage::Launched(launch.clone()),
+            PeerMessage::Standing(ref standing) => PeerMessage::Standing(standing.clone()),
         })
     }
 }
@@ -206,8 +208,12 @@ impl<P> ClientRequest<P> {
                 ClientRequest::Change { tag, epoch, draft: draft.clone() }
             }
             ClientRequest::Voters { tag } => ClientRequest::Voters { tag },
-            ClientRequest::ChangeVoters { tag, ref change } => {
-                ClientRequest::ChangeVoters { tag, change: change.clone() }
+            ClientRequest::ChangeVoters { tag, epoch, ref draft, ref disks } => {
+                ClientRequest::ChangeVoters { tag, epoch, draft: draft.clone(), disks: disks.clone() }
+            }
+            ClientRequest::Roster { tag } => ClientRequest::Roster { tag },
+            ClientRequest::ChangeMembers { tag, ref change, force } => {
+                ClientRequest::ChangeMembers { tag, change: change.clone(), force }
             }
         })
     }
@@ -250,6 +256,7 @@ impl<P> ClientResponse<P> {
                 ClientResponse::SnapshotBlock { tag, payload: hold(payload)? }
             }
             ClientResponse::Voters { tag, ref voters } => ClientResponse::Voters { tag, voters: voters.clone() },
+            ClientResponse::Roster { tag, ref roster } => ClientResponse::Roster { tag, roster: roster.clone() },
         })
     }
 }

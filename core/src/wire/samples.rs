@@ -5,6 +5,7 @@ use crate::{
     configuration::{Change, ConfigurationDraft},
     ids::{ClusterId, Digest, DiskNonce, Epoch, Incarnation, Index, NodeId, Revision, Sequence, SessionId, View},
     journal::SnapshotSeal,
+    membership::{Addresses, Disk, Roster},
     message::*,
     time::{Span, Time},
 };
@@ -120,6 +121,7 @@ pub(super) fn peer_messages() -> Vec<PeerMessage> {
         PeerMessage::ReadIndex { nonce: ask, index: Some(Index(6)) },
         PeerMessage::ReadIndex { nonce: ask, index: None },
         PeerMessage::Launched(Box::new(launch())),
+        PeerMessage::Standing(Box::new(standing())),
     ]
 }
 
@@ -158,12 +160,47 @@ pub(super) fn requests() -> Vec<ClientRequest> {
         ClientRequest::Configuration { tag },
         ClientRequest::Change { tag, epoch: Epoch(3), draft: Box::new(ConfigurationDraft::default()) },
         ClientRequest::Voters { tag },
-        ClientRequest::ChangeVoters { tag, change: Box::new(change()) },
+        ClientRequest::ChangeVoters { tag, epoch: Epoch(3), draft: Box::default(), disks: change().disks },
+        ClientRequest::Roster { tag },
+        ClientRequest::ChangeMembers { tag, change: Box::new(change()), force: true },
     ]
 }
 
 fn change() -> Change {
-    Change { epoch: Epoch(3), draft: ConfigurationDraft::default(), disks: vec![DiskNonce(8)] }
+    Change {
+        epoch: Epoch(3),
+        draft: ConfigurationDraft::default(),
+        disks: vec![DiskNonce(8)],
+        addresses: vec![addresses()],
+    }
+}
+
+fn addresses() -> Addresses {
+    Addresses { peer: Some("n0:8090".into()), client: Some("n0:8080".into()), etcd: None }
+}
+
+fn standing() -> Standing {
+    Standing { disk: DiskNonce(4), epoch: Epoch(2), commit_index: Index(9), wants_vote: true, addresses: addresses() }
+}
+
+fn roster() -> Roster {
+    let disk = |nonce, commit_index| Disk {
+        nonce: DiskNonce(nonce),
+        addresses: addresses(),
+        silent: Some(Span::millis(3)),
+        commit_index,
+    };
+    Roster {
+        node: NodeId(0),
+        leader: Some(NodeId(0)),
+        commit_index: Index(12),
+        in_force: in_force(),
+        level: 3,
+        voters: [(NodeId(0), disk(8, None))].into(),
+        learners: [(NodeId(5), disk(4, Some(Index(9))))].into(),
+        founded: voters().founded,
+        genesis: ConfigurationDraft::default(),
+    }
 }
 
 fn voters() -> Voters {
@@ -252,5 +289,6 @@ pub(super) fn responses() -> Vec<ClientResponse> {
     all.extend([snapshot, None].map(|snapshot| ClientResponse::Snapshot { tag, snapshot, written: 1 << 20 }));
     all.push(ClientResponse::SnapshotBlock { tag, payload: Bytes::from_static(b"part of a stream") });
     all.push(ClientResponse::Voters { tag, voters: Box::new(voters()) });
+    all.push(ClientResponse::Roster { tag, roster: Box::new(roster()) });
     all
 }

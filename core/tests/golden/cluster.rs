@@ -202,7 +202,7 @@ impl Cluster {
             disk.ask(OpId(0), action);
             disk.complete();
         }
-        self.members.get_mut(&id).expect("a member").disk = disk;
+        self.members.entry(id).or_default().disk = disk;
     }
 
     /// Starts a node on the content of its disk, and brings its links up.

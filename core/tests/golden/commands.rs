@@ -18,6 +18,7 @@
 //! transfer n0 [n1]                               the client commands a leadership transfer
 //! change n0 window=2 quorum=all-in lease=off     the client asks for a change of the configuration
 //! change n0 disk=n1                              the same: the new disk that is connected as n1 gets its vote
+//! change n0 add=n3 remove=n1 [force]             the same, for the members
 //! full n0 | open n0                              the client's send buffer is full | has drained
 //! hang-up n0                                     the client's connection breaks
 //! deliver n0>n1 Kind [words]                     delivers the oldest such message (`*` any node, `all` every match);
@@ -39,7 +40,7 @@
 //! rot n1 identity 4                              flips a bit in that many identity slots
 //! rot n1 snapshot                                flips a bit in its newest snapshot
 //! wipe n1                                        the directory is emptied and formatted again
-//! replace n1                                     the same, to join the running cluster
+//! replace n1                                     the same, to join the running cluster; n1 may be a new id
 //! copy n1 | put-back n1                          copies the directory | replaces it by the copy
 //! backup n0                                      the client copies the state of n0
 //! restore n1 [generation]                        the directory is emptied and formatted with that state
@@ -56,10 +57,10 @@ use crate::{
     forge, recover,
 };
 use ios_core::{
-    configuration::Change,
     ids::{Index, NodeId, OpId, Sequence},
     interface::{DiskError, DiskResult, Input},
-    message::{ClientRequest, InForce, Voters},
+    membership::{Addresses, Disk, Edit, EditError, Setting},
+    message::ClientRequest,
     service::{Access, Application},
     time::Span,
 };
@@ -277,32 +278,37 @@ fn transfer(cluster: &mut Cluster, id: NodeId, to: Option<&str>) -> Result<(), S
 }
 
 fn change(cluster: &mut Cluster, id: NodeId, settings: &[&str]) -> Result<(), String> {
-    let Voters { in_force: InForce { epoch, mut draft, .. }, disks: before, learners, .. } = cluster.node(id)?.voters();
-    let mut disks = Vec::new();
+    let (mut edit, mut force) = (Edit::default(), false);
     for word in settings {
-        let bad = |_| format!("`{word}` is no value");
+        let bad = || format!("`{word}` is no value");
         match word.split_once('=') {
-            Some(("window", value)) => draft.window = value.parse().map_err(bad)?,
-            Some(("quorum", value)) => draft.quorum = value.parse().map_err(|error| format!("{error}"))?,
-            Some(("disk", member)) => {
-                let member = parse_node(member)?;
-                let place = draft.members.iter().position(|id| *id == member).ok_or("no such member")?;
-                disks = before.clone();
-                disks[place] = *learners.get(&member).ok_or("no such disk")?;
-            }
-            Some(("lease", "off")) => draft.lease = None,
-            Some(("lease", value)) => draft.lease = Some(value.parse().map_err(|error| format!("{error}"))?),
+            Some(("window", value)) => edit.settings.push(Setting::Window(number(value)?)),
+            Some(("quorum", value)) => edit.settings.push(Setting::Quorum(value.parse().map_err(|_| bad())?)),
+            Some(("lease", "off")) => edit.settings.push(Setting::Lease(None)),
+            Some(("lease", value)) => edit.settings.push(Setting::Lease(Some(value.parse().map_err(|_| bad())?))),
+            Some(("ttl", value)) => edit.settings.push(Setting::SessionTtl(span(value)?)),
+            Some(("disk", member)) => _ = edit.replace.insert(parse_node(member)?),
+            Some(("add", member)) => _ = edit.add.insert(parse_node(member)?),
+            Some(("remove", member)) => _ = edit.remove.insert(parse_node(member)?),
+            None if *word == "force" => force = true,
             _ => return Err(format!("`{word}` changes nothing")),
         }
     }
-    cluster.tag += 1;
-    let tag = cluster.tag;
-    let epoch = epoch.next();
-    let request = match disks.is_empty() {
-        true => ClientRequest::Change { tag, epoch, draft: Box::new(draft) },
-        false => ClientRequest::ChangeVoters { tag, change: Box::new(Change { epoch, draft, disks }) },
+    // Scripts are about the checks of the leader, so those of the client are left out.
+    let mut roster = cluster.node(id)?.roster();
+    for (learner, nonce) in cluster.node(id)?.voters().learners {
+        let disk = Disk { nonce, addresses: Addresses::default(), silent: None, commit_index: None };
+        roster.learners.insert(learner, disk);
+    }
+    let change = match roster.edited(&edit) {
+        Err(EditError::Invalid(_)) => {
+            edit.settings.iter().for_each(|setting| setting.apply(&mut roster.in_force.draft));
+            roster.as_change()
+        }
+        edited => edited.map_err(|error| error.to_string())?.ok_or("nothing would change")?,
     };
-    cluster.ask(id, request);
+    cluster.tag += 1;
+    cluster.ask(id, ClientRequest::ChangeMembers { tag: cluster.tag, change: Box::new(change), force });
     Ok(())
 }
 
@@ -503,7 +509,7 @@ fn status(cluster: &Cluster, id: NodeId) -> Result<String, String> {
 }
 
 fn expect(cluster: &Cluster, id: NodeId, words: &[&str]) -> Result<(), String> {
-    let line = status(cluster, id)?;
+    let line = status(cluster, id).unwrap_or_else(|is_down| is_down);
     let said: Vec<&str> = line.split_whitespace().collect();
     for word in words {
         let met = match word.strip_prefix('!') {

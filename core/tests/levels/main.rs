@@ -1,14 +1,15 @@
 //! Levels of a cluster: its data directories open for ever, and older programs open them until the level is raised.
 //!
-//! `level-1.txt` and `level-2.txt` are data directories, written by the first program with that level. They must never
+//! `level-1.txt` and the others are data directories, written by the first program with that level. They must never
 //! change. Parts that are not listed are zero.
 
 use ios_core::{
     Node, NodeConfig, OpenError,
     batch::Batch,
-    configuration::{Change, Configuration, ConfigurationDraft},
+    configuration::{Configuration, ConfigurationDraft},
     ids::{ConnectionId, NodeId},
     interface::{DiskAction, FileId, Input, Output},
+    level,
     message::ClientRequest,
     options::Options,
     ram_disk::RamDisk,
@@ -16,7 +17,8 @@ use ios_core::{
     time::Time,
 };
 
-const DIRECTORIES: [(u32, &str); 2] = [(1, include_str!("level-1.txt")), (2, include_str!("level-2.txt"))];
+const DIRECTORIES: [(u32, &str); 3] =
+    [(1, include_str!("level-1.txt")), (2, include_str!("level-2.txt")), (3, include_str!("level-3.txt"))];
 
 /// The files of a data directory.
 fn read(text: &str) -> RamDisk {
@@ -85,7 +87,7 @@ fn format_of(action: &DiskAction) -> Option<u32> {
 fn every_program_opens_the_data_directories_of_all_levels() {
     for (level, text) in DIRECTORIES {
         let mut disk = read(text);
-        let mut node = open(&mut disk, 2).unwrap();
+        let mut node = open(&mut disk, level::NEWEST).unwrap();
         run(&mut node, &mut disk, leads);
         let value = |key: &[u8]| node.service().get(key).map(|(value, _)| value.to_vec());
         let expected = [Some(b"4".to_vec()), Some(b"2".to_vec()), Some(b"3".to_vec()), None];
@@ -96,32 +98,32 @@ fn every_program_opens_the_data_directories_of_all_levels() {
 
 #[test]
 fn an_older_program_opens_a_directory_until_the_level_is_raised() {
-    let [(_, first), (_, second)] = DIRECTORIES;
-    assert!(matches!(open(&mut read(second), 1), Err(OpenError::Level(2))));
-    let mut disk = read(first);
-    for level in [1, 2, 1, 2] {
-        let mut node = open(&mut disk, level).unwrap();
-        let written = run(&mut node, &mut disk, leads);
-        assert!(written.iter().filter_map(format_of).all(|format| format < 6), "older programs refuse format 6");
-    }
-    let mut node = open(&mut disk, 2).unwrap();
-    run(&mut node, &mut disk, leads);
-    let voters = node.voters();
-    let (epoch, draft, disks) = (voters.in_force.epoch.next(), voters.in_force.draft, voters.disks);
-    let change = Change { epoch, draft, disks };
-    let request = ClientRequest::ChangeVoters { tag: 1, change: Box::new(change.clone()) };
-    node.step(Time::ZERO, Input::Client { connection: ConnectionId(1), request }, &mut Vec::new());
-    let written = run(&mut node, &mut disk, |node| node.epoch() == epoch && leads(node));
+    for (old, text) in DIRECTORIES.into_iter().filter(|(level, _)| *level < level::NEWEST) {
+        // The format of the identity that programs of the old level refuse.
+        let (new, refused) = (old + 1, old + 5);
+        let mut disk = read(text);
+        for level in [old, new, old, new] {
+            let mut node = open(&mut disk, level).unwrap();
+            let written = run(&mut node, &mut disk, leads);
+            assert!(written.iter().filter_map(format_of).all(|format| format < refused), "level {old}");
+        }
+        let mut node = open(&mut disk, new).unwrap();
+        run(&mut node, &mut disk, leads);
+        let change = node.roster().as_change().at_level(new);
+        let request = ClientRequest::ChangeMembers { tag: 1, change: Box::new(change.clone()), force: false };
+        node.step(Time::ZERO, Input::Client { connection: ConnectionId(1), request }, &mut Vec::new());
+        let written = run(&mut node, &mut disk, |node| node.epoch() == change.epoch && leads(node));
 
-    // Both halves of the marked identity are durable before the change is written.
-    let entry = Batch::change(&change);
-    let entry = entry.bytes();
-    let holds = |(_, bytes): &(u64, bytes::Bytes)| bytes.windows(entry.len()).any(|part| part == entry);
-    let is_change = |action: &DiskAction| match action {
-        DiskAction::Write { file: FileId::Segment(_), writes } => writes.iter().any(holds),
-        _ => false,
-    };
-    let at = written.iter().position(is_change).expect("the change is written");
-    assert_eq!(written[..at].iter().filter(|action| format_of(action) == Some(6)).count(), 2);
-    assert!(matches!(open(&mut disk, 1), Err(OpenError::Level(2))));
+        // Both halves of the marked identity are durable before the change is written.
+        let entry = Batch::change(&change);
+        let entry = entry.bytes();
+        let holds = |(_, bytes): &(u64, bytes::Bytes)| bytes.windows(entry.len()).any(|part| part == entry);
+        let is_change = |action: &DiskAction| match action {
+            DiskAction::Write { file: FileId::Segment(_), writes } => writes.iter().any(holds),
+            _ => false,
+        };
+        let at = written.iter().position(is_change).expect("the change is written");
+        assert_eq!(written[..at].iter().filter(|action| format_of(action) == Some(refused)).count(), 2);
+        assert_eq!(open(&mut disk, old).err(), Some(OpenError::Level(new)));
+    }
 }

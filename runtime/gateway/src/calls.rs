@@ -15,6 +15,7 @@ use bytes::Bytes;
 use ios_core::{
     client::{Ask, Outcome},
     ids::{NodeId, Revision},
+    membership::Edit,
     message::{ClientRequest, ClientResponse, ReadMode, Refusal, RequestKey, Status},
     time::{Span, Time},
 };
@@ -57,16 +58,9 @@ pub enum Action {
     /// Give this request to the node, as one of a local connection that only the gateway uses. Responses come back by
     /// [`crate::Gateway::respond`].
     Send(ClientRequest),
-}
-
-/// Where a member can be reached.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Addresses {
-    pub node: NodeId,
-    /// The address for other members, as `host:port`.
-    pub peer: String,
-    /// The URL where it speaks the protocol of etcd, if it does.
-    pub etcd: Option<String>,
+    /// Have the leader change the configuration. Its roster after that, or a refusal, comes back with this tag by
+    /// [`crate::Gateway::respond`].
+    Edit { tag: u64, edit: Box<Edit> },
 }
 
 /// What the gateway knows of its member.
@@ -207,7 +201,8 @@ pub(crate) enum Reply {
 /// The data that all calls share with the gateway.
 struct State {
     now: Time,
-    addresses: Vec<Addresses>,
+    /// Of the URLs at which members speak the protocol of etcd.
+    scheme: &'static str,
     member: Option<Member>,
     /// Bytes that one call may collect for a reply.
     reply_max: usize,
@@ -251,10 +246,10 @@ pub(crate) struct Calls {
 }
 
 impl Calls {
-    pub fn new(addresses: Vec<Addresses>, reply_max: usize) -> Self {
+    pub fn new(scheme: &'static str, reply_max: usize) -> Self {
         let state = State {
             now: Time::ZERO,
-            addresses,
+            scheme,
             member: None,
             reply_max,
             last: 0,
@@ -453,6 +448,7 @@ impl Calls {
                 self.answer(tag, Answer::Response(response));
             }
             ClientResponse::Done { tag }
+            | ClientResponse::Roster { tag, .. }
             | ClientResponse::Snapshot { tag, .. }
             | ClientResponse::SnapshotBlock { tag, .. } => self.answer(tag, Answer::Response(response)),
             _ => {}
@@ -499,8 +495,9 @@ impl Call {
         look(self.state.borrow().member.as_ref().expect("the gateway is updated before it runs calls"))
     }
 
-    pub fn addresses<T>(&self, look: impl FnOnce(&[Addresses]) -> T) -> T {
-        look(&self.state.borrow().addresses)
+    /// `http` or `https`.
+    pub fn scheme(&self) -> &'static str {
+        self.state.borrow().scheme
     }
 
     /// The header of a reply. `revision` is the current one.
@@ -691,10 +688,19 @@ impl Call {
 
     /// Gives this member a request about itself, and waits for its response.
     pub async fn ask(&self, request: impl FnOnce(u64) -> ClientRequest) -> Result<ClientResponse, Error> {
+        self.act(|tag| Action::Send(request(tag))).await
+    }
+
+    /// Has the leader change the configuration, and waits for the response.
+    pub async fn edit(&self, edit: Edit) -> Result<ClientResponse, Error> {
+        self.act(|tag| Action::Edit { tag, edit: Box::new(edit) }).await
+    }
+
+    async fn act(&self, action: impl FnOnce(u64) -> Action) -> Result<ClientResponse, Error> {
         let tag = {
             let mut state = self.state.borrow_mut();
             let tag = state.number(self.id);
-            state.actions.push(Action::Send(request(tag)));
+            state.actions.push(action(tag));
             tag
         };
         match self.answer(tag).await {

@@ -90,10 +90,10 @@ pub(crate) const UNKNOWN_METHOD: Error = Error::new(Unimplemented, "this method 
 pub(crate) const NO_PATH: Error = Error::new(NotFound, "Not Found");
 pub(crate) const NO_HOST: Error = Error::new(InvalidArgument, "an HTTP/1.1 request must have exactly one Host header");
 pub(crate) const NO_POST: Error = Error::new(Unimplemented, "Method Not Allowed");
-pub(crate) const FIXED_MEMBERS: Error = Error::new(
-    Unimplemented,
-    "Ios cannot change the members of a running cluster; they are listed in the configuration of each member",
-);
+pub(crate) const MEMBER_NOT_FOUND: Error = Error::new(NotFound, "etcdserver: member not found");
+pub(crate) const PEER_URL_EXISTS: Error = Error::new(FailedPrecondition, "etcdserver: Peer URLs already exists");
+pub(crate) const BAD_MEMBER_URLS: Error = Error::new(InvalidArgument, "etcdserver: given member URLs are invalid");
+pub(crate) const NOT_LEARNER: Error = Error::new(FailedPrecondition, "etcdserver: can only promote a learner member");
 pub(crate) const BAD_MESSAGE: Error = Error::new(Code::Internal, "the message cannot be decoded");
 pub(crate) const NO_MESSAGE: Error = Error::new(Code::Internal, "the call has no request");
 pub(crate) const COMPRESSED: Error = Error::new(Unimplemented, "compressed messages are not supported");

@@ -2,7 +2,7 @@
 
 use crate::{
     browsers::Names,
-    calls::{Action, Addresses, Calls, Member, Reply},
+    calls::{Action, Calls, Member, Reply},
     error, services,
     shared_replies::SharedReplies,
     transport::{Connection, Event, OUTPUT_MAX, Protocol},
@@ -72,8 +72,8 @@ pub struct Gateway {
 }
 
 impl Gateway {
-    /// A gateway that names these addresses to clients which ask for the members.
-    pub fn new(addresses: Vec<Addresses>, limits: Limits) -> Self {
+    /// `scheme` is that of the members' URLs: `http` or `https`.
+    pub fn new(scheme: &'static str, limits: Limits) -> Self {
         Self {
             limits,
             names: Rc::default(),
@@ -82,7 +82,7 @@ impl Gateway {
             unsent: BTreeSet::new(),
             held: BTreeMap::new(),
             closed: Vec::new(),
-            calls: Calls::new(addresses, limits.held / 4),
+            calls: Calls::new(scheme, limits.held / 4),
             shared_replies: SharedReplies::default(),
             origins: BTreeMap::new(),
             numbers: BTreeMap::new(),

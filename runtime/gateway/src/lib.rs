@@ -34,7 +34,7 @@ mod transport;
 #[cfg(test)]
 mod tests;
 
-pub use calls::{Action, Addresses, Member};
+pub use calls::{Action, Member};
 pub use gateway::{Gateway, HttpRequest, Limits};
 pub use grpc::percent_decoded;
 pub use services::{STORAGE_VERSION, VERSION};

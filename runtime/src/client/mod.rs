@@ -18,6 +18,7 @@ mod handle;
 mod inputs;
 mod pipeline;
 mod recipes;
+mod reconfigure;
 mod routes;
 mod one_shot;
 mod store;
@@ -33,6 +34,7 @@ pub use ios_core::{
 };
 pub use one_shot::{AskError, ask, ask_member, ask_report, ask_status, connect, find_cluster};
 pub use pipeline::{Completion, Pipeline, PipelineOptions, Watched};
+pub use reconfigure::{ChangeError, Changed, Operator};
 pub use snapshot_copy::SnapshotCopy;
 pub use store::{Committed, Entry, LeaseState, PrefixRange, Store, StoreError, Value};
 

@@ -51,7 +51,9 @@ impl Routes {
             | ClientRequest::Configuration { tag }
             | ClientRequest::Change { tag, .. }
             | ClientRequest::Voters { tag }
-            | ClientRequest::ChangeVoters { tag, .. } => *tag = *tag * self.lanes + lane as u64,
+            | ClientRequest::ChangeVoters { tag, .. }
+            | ClientRequest::Roster { tag }
+            | ClientRequest::ChangeMembers { tag, .. } => *tag = *tag * self.lanes + lane as u64,
         }
     }
 
@@ -74,7 +76,8 @@ impl Routes {
             | ClientResponse::Snapshot { tag, .. }
             | ClientResponse::SnapshotBlock { tag, .. }
             | ClientResponse::Configuration { tag, .. }
-            | ClientResponse::Voters { tag, .. } => {
+            | ClientResponse::Voters { tag, .. }
+            | ClientResponse::Roster { tag, .. } => {
                 let lane = *tag % self.lanes;
                 *tag /= self.lanes;
                 Some(lane as usize)

@@ -8,6 +8,7 @@ use crate::{
 use ios_core::{
     configuration::{Configuration, ConfigurationDraft},
     ids::NodeId,
+    membership::Addresses,
     options::Options,
     service::{
         Access,
@@ -32,6 +33,8 @@ impl Alone {
 
     /// Starts a member that announces these client addresses.
     fn start_as(client_addresses: BTreeMap<NodeId, String>) -> Self {
+        let announced = |(id, client)| (id, Addresses { client: Some(client), ..Addresses::default() });
+        let addresses = client_addresses.into_iter().map(announced).collect();
         let root = tempfile::tempdir().unwrap();
         // An address of its own: all of 127.0.0.0/8 belongs to this machine.
         let [a, b, c, ..] = random().unwrap().to_le_bytes().map(|byte| byte.clamp(1, 254));
@@ -41,7 +44,7 @@ impl Alone {
         let config = ServerConfig {
             node,
             configuration: configuration.unwrap(),
-            options: Options { client_addresses, ..Options::default() },
+            options: Options { addresses, ..Options::default() },
             peers: BTreeMap::from([(node, peers.to_string())]),
             listen_peers: None,
             clients: clients.to_string(),

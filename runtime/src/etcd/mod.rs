@@ -3,14 +3,15 @@
 //!
 //! This is the driver of an [`ios_gateway::Gateway`], which does everything but input and output. Requests of the
 //! store go through [`sessions`]. Watches and transfers are requests to the node on a local connection of their own.
-//! [`http`] answers the requests that are no calls of etcd. With a certificate, the address for clients of etcd speaks
-//! [`tls`].
+//! Changes of the members go through [`editor`]. [`http`] answers the requests that are no calls of etcd. With a
+//! certificate, the address for clients of etcd speaks [`tls`].
 //!
 //! *Bounds.* At `connections_max`, a new connection replaces the one without a call that was silent for longest.
 //! There always is one, because the gateway bounds the connections that wait for the cluster. So health checks and
 //! metrics are answered under any load. A client must take some data within [`SEND_WITHIN`]. The gateway bounds
 //! calls, memory, and the time for requests.
 
+mod editor;
 mod sessions;
 #[cfg(test)]
 mod tests;
@@ -30,13 +31,15 @@ use crate::{
     text_commands::{OUTCOME_WITHIN, TextCommands},
 };
 use bytes::Bytes;
+use editor::Editor;
 use ios_core::{
-    ids::{ConnectionId, NodeId},
+    ids::ConnectionId,
     interface::Input,
+    membership::Addresses,
     message::ClientResponse,
     time::{Span, Time},
 };
-use ios_gateway::{Action, Addresses, Gateway, HttpRequest, Limits, Member, browsers::Names};
+use ios_gateway::{Action, Gateway, HttpRequest, Limits, Member, browsers::Names};
 use mio::{Interest, Registry, event::Event, net::TcpListener};
 use sessions::Sessions;
 use std::{
@@ -68,29 +71,16 @@ const FIRST_COMMAND: u64 = 1 << 63;
 pub struct EtcdConfig {
     /// The address where this member listens, as `host:port`.
     pub address: String,
-    /// The addresses of all members that have such a port. Clients that ask for the members connect to them.
-    pub members: BTreeMap<NodeId, String>,
     /// The files for TLS, if these clients use it at all members.
     pub tls: Option<TlsFiles>,
-}
-
-/// The addresses of all members, as clients learn them.
-fn addresses(config: &ServerConfig) -> Vec<Addresses> {
-    let etcd = |node| {
-        let EtcdConfig { members, tls, .. } = config.etcd.as_ref()?;
-        let scheme = if tls.is_some() { "https" } else { "http" };
-        Some(format!("{scheme}://{}", members.get(node)?))
-    };
-    let addresses = config.peers.iter();
-    addresses.map(|(node, peer)| Addresses { node: *node, peer: peer.clone(), etcd: etcd(node) }).collect()
 }
 
 /// The names by which browsers may address this member.
 fn names(config: &ServerConfig) -> Names {
     let http = config.http.iter().flat_map(|HttpConfig { address, members }| members.values().chain([address]));
-    let etcd = config.etcd.iter().flat_map(|EtcdConfig { address, members, .. }| members.values().chain([address]));
-    let clients = config.options.client_addresses.values();
-    Names::of(config.peers.values().chain(clients).chain(http).chain(etcd))
+    let etcd = config.etcd.iter().map(|etcd| &etcd.address);
+    let all = config.options.addresses.values().flat_map(Addresses::iter);
+    Names::of(config.peers.values().chain(all).chain(http).chain(etcd))
 }
 
 /// An address where the port listens.
@@ -137,6 +127,7 @@ pub(crate) struct EtcdPort {
     evicted: u64,
     evictions: LogLimiter,
     sessions: Sessions,
+    editor: Editor,
     /// The connection for requests to the node itself.
     direct: ConnectionId,
     sockets: BTreeMap<u64, Socket>,
@@ -151,11 +142,13 @@ impl EtcdPort {
     /// The port of a member, which does not listen yet.
     pub(crate) fn of(config: &ServerConfig, connections_max: usize, seed: u64, now: Time) -> Self {
         let text_commands = TextCommands::new(config.language.clone(), &config.options);
-        Self::new(addresses(config), names(config), text_commands, connections_max, seed, now)
+        let scheme = if config.etcd.as_ref().is_some_and(|etcd| etcd.tls.is_some()) { "https" } else { "http" };
+        Self::new((scheme, config.clients.clone()), names(config), text_commands, connections_max, seed, now)
     }
 
+    /// `scheme` is that of the members' URLs, and `clients` this member's own address for clients.
     fn new(
-        addresses: Vec<Addresses>,
+        (scheme, clients): (&'static str, String),
         names: Names,
         text_commands: TextCommands,
         connections_max: usize,
@@ -166,13 +159,14 @@ impl EtcdPort {
         Self {
             listeners: Vec::new(),
             connections_max,
-            gateway: Gateway::new(addresses, limits).with_names(names),
+            gateway: Gateway::new(scheme, limits).with_names(names),
             text_commands,
             commands: BTreeMap::new(),
             last_command: FIRST_COMMAND,
             evicted: 0,
             evictions: LogLimiter::default(),
             sessions: Sessions::new(FIRST_SESSION, seed, now),
+            editor: Editor::new(clients),
             direct: first_connection(DIRECT),
             sockets: BTreeMap::new(),
             next: 0,
@@ -206,7 +200,8 @@ impl EtcdPort {
     pub(crate) fn deadline(&self) -> Option<Time> {
         let is_busy = !self.readable.is_empty() || self.gateway.is_active();
         let now = is_busy.then_some(Time::ZERO);
-        let others = [now, self.deadlines.first(), self.gateway.deadline(), self.sessions.deadline()];
+        let others =
+            [now, self.deadlines.first(), self.gateway.deadline(), self.sessions.deadline(), self.editor.deadline()];
         others.into_iter().chain(self.listeners.iter().map(|listener| listener.acceptor.deadline())).flatten().min()
     }
 
@@ -220,6 +215,7 @@ impl EtcdPort {
             self.read(now, number, scratch);
         }
         self.sessions.wake(now, node);
+        self.editor.finish(now).into_iter().for_each(|response| self.gateway.respond(response));
     }
 
     /// Whether [`EtcdPort::serve`] has something to do.
@@ -234,6 +230,9 @@ impl EtcdPort {
         for action in self.gateway.take_actions() {
             match action {
                 Action::Send(request) => node.push_back(Input::Client { connection: self.direct, request }),
+                Action::Edit { tag, edit } => {
+                    self.editor.begin(now, tag, *edit).into_iter().for_each(|refused| self.gateway.respond(refused));
+                }
                 submit => self.sessions.submit(now, submit, node),
             }
         }

@@ -10,7 +10,7 @@ use crate::{
 };
 use ios_core::{
     histogram::Latencies,
-    ids::{ClusterId, Incarnation, Index, Revision, View},
+    ids::{ClusterId, Incarnation, Index, NodeId, Revision, View},
     interface::Note,
     message::{ClientRequest, Filled, Host, Report, Status},
     options::Options,
@@ -71,7 +71,7 @@ fn side(status: Status) -> Side {
     poll.registry().register(&mut listener, Source::WebListener.token(), Interest::READABLE).unwrap();
     let text_commands = TextCommands::new("kv-store".parse().unwrap(), &Options::default());
     let names = Names::default();
-    let mut port = EtcdPort::new(Vec::new(), names, text_commands, CONNECTIONS, 1, Time(1));
+    let mut port = EtcdPort::new(("http", String::new()), names, text_commands, CONNECTIONS, 1, Time(1));
     port.listen(listener, "HTTP", None);
     let mut counters = Counters::default();
     counters.take(&Note::Whole);

@@ -1,11 +1,15 @@
-//! Links to the other members: one TCP connection per pair, opened by the member with the higher id.
+//! Links to the other members and to learners: one TCP connection per pair.
 //!
 //! ```text
 //! connecting side  Dialling --established--> Up --lost--> (pause, doubling) --> Dialling
-//! listening side   Unidentified --first frame: Hello of a higher id--> Up --lost--> wait for the peer to connect again
+//! listening side   Unidentified --first frame: Hello--> Up --lost--> wait for the peer to connect again
 //! ```
+//! The member with the higher id connects first. After a second without a link the other one tries too, because it may
+//! be the only one that knows an address: its peer has moved, or does not know of it yet.
+//!
 //! A new connection from a peer replaces the old one: the peer knows better that the old one is dead. The core checks
-//! the content of messages; this module only checks that the sender is the expected member.
+//! the content of messages, and whether the sender belongs to the cluster. This module only checks that a connection
+//! keeps its sender.
 //!
 //! *Bounds.* The queue of a link holds at most [`QUEUE_MAX`] bytes. A message that does not fit is dropped and counted,
 //! and the link stays up: the protocol tolerates loss, whereas a reconnect would lose the whole queue and cost another
@@ -46,6 +50,8 @@ const QUEUE_MAX: usize = 64 << 20;
 /// Maximum number of accepted connections without a Hello. A further one replaces the oldest: members send their Hello
 /// at once, so a flood of other connections cannot keep them out.
 pub(super) const UNIDENTIFIED_MAX: usize = 64;
+/// Maximum number of links to peers that are no members. Any stranger may claim to be a learner.
+const OUTSIDERS_MAX: usize = 8;
 /// A connection without a Hello is closed after this time.
 const IDENTIFY_WITHIN: Span = Span::secs(5);
 /// Keepalive probes begin after this much silence, which is normal between followers.
@@ -60,8 +66,8 @@ const PAUSE_MAX: Span = Span::millis(1000);
 
 pub(crate) struct Peers {
     me: NodeId,
-    /// All other members, whichever side connects.
-    others: NodeSet,
+    /// The addresses in this member's configuration file.
+    listed: BTreeMap<NodeId, String>,
     acceptor: Acceptor,
     sockets: Slab<Socket>,
     /// Connections with an event, unread data or a passed deadline, without duplicates. Some may be closed already.
@@ -102,7 +108,8 @@ enum Stage {
 
 /// State of the connection attempts to one peer.
 struct Dial {
-    address: Address,
+    /// Attempts take them in rotation. Never empty.
+    addresses: Vec<Address>,
     /// Target of the last attempt, once its name was resolved.
     tried: Option<SocketAddr>,
     attempts: usize,
@@ -112,8 +119,8 @@ struct Dial {
 }
 
 impl Peers {
-    /// Links from `me` to the peers at `addresses`, each a `host:port`. Peers with a higher id connect through
-    /// `listener`. `waker` wakes the event loop when a name was resolved.
+    /// Links from `me` to the peers at `addresses`, each a `host:port`. Peers connect through `listener`. `waker` wakes
+    /// the event loop when a name was resolved.
     pub(crate) fn new(
         me: NodeId,
         addresses: &BTreeMap<NodeId, String>,
@@ -121,38 +128,60 @@ impl Peers {
         waker: &Arc<Waker>,
         now: Time,
     ) -> Self {
-        let others: NodeSet = addresses.keys().copied().filter(|peer| *peer != me).collect();
-        let lower = addresses.iter().filter(|(peer, _)| **peer < me);
-        let dial = |text: &String| Dial {
-            address: Address::from(text.as_str()),
-            tried: None,
-            attempts: 0,
-            pause: PAUSE_MIN,
-            next_at: Some(Time::ZERO),
-        };
-        let dials: BTreeMap<NodeId, Dial> = lower.map(|(peer, text)| (*peer, dial(text))).collect();
-        let mut reachability = Reachability::default();
-        for peer in others.iter() {
-            reachability.add(now, peer, dials.contains_key(&peer).then(|| addresses[&peer].clone()));
-        }
-        Self {
+        let mut peers = Self {
             me,
-            others,
+            listed: addresses.clone(),
             acceptor: Acceptor::new(listener, "peers"),
             sockets: Slab::default(),
             ready: Vec::new(),
             unsent: Vec::new(),
             due: Time::ZERO,
             up: BTreeMap::new(),
-            dials,
+            dials: BTreeMap::new(),
             names: Resolver::new(waker.clone()),
             io_batch: IoBatch::of(2),
             received: Vec::new(),
             dropped: 0,
-            reachability,
+            reachability: Reachability::default(),
             unidentified_closed: LogLimiter::default(),
             setup_failures: LogLimiter::default(),
+        };
+        peers.follow(now, &addresses.keys().map(|id| (*id, None)).collect(), true);
+        peers
+    }
+
+    /// From now on connects to these members, at the given addresses and at those of the configuration file. Without a
+    /// vote, a disk may be far behind in the log, so it connects to the other members of the file too. Links that are
+    /// up stay.
+    pub(crate) fn follow(&mut self, now: Time, members: &BTreeMap<NodeId, Option<String>>, votes: bool) {
+        let members_now: NodeSet = members.keys().copied().filter(|peer| *peer != self.me).collect();
+        let further: NodeSet = self.listed.keys().copied().filter(|peer| !votes && *peer != self.me).collect();
+        let mut before = std::mem::take(&mut self.dials);
+        self.reachability.retain(members_now);
+        for peer in members_now.union(further).iter() {
+            // A connection to another member's address would replace the good link to that member.
+            let listed = self.listed.get(&peer).filter(|at| members.values().flatten().all(|other| other != *at));
+            let texts: Vec<&String> = members.get(&peer).into_iter().flatten().chain(listed).collect();
+            if votes {
+                self.reachability.add(now, peer, texts.first().filter(|_| peer < self.me).map(|text| (*text).clone()));
+            }
+            let is_up = self.up.contains_key(&peer);
+            if is_up {
+                self.reachability.reached(now, peer);
+            }
+            let addresses: Vec<Address> = texts.into_iter().map(|text| Address::from(text.as_str())).collect();
+            if !addresses.is_empty() {
+                let first_at = if peer < self.me { Time::ZERO } else { now + PAUSE_MAX };
+                let (tried, next_at) = before.remove(&peer).map_or((None, Some(first_at)), |it| (it.tried, it.next_at));
+                let next_at = next_at.filter(|_| !is_up);
+                self.dials.insert(peer, Dial { addresses, tried, attempts: 0, pause: PAUSE_MIN, next_at });
+            }
         }
+        if !votes {
+            // It cannot tell which of the members that it knows still exist.
+            self.reachability.retain(NodeSet::EMPTY);
+        }
+        self.due = Time::ZERO;
     }
 
     /// The listening socket, to register it with a poll.
@@ -318,7 +347,8 @@ impl Peers {
         for peer in due {
             let dial = self.dials.get_mut(&peer).expect("it is due");
             (dial.next_at, dial.tried) = (None, None);
-            match &dial.address {
+            dial.attempts = dial.attempts.wrapping_add(1);
+            match &dial.addresses[dial.attempts.wrapping_sub(1) % dial.addresses.len()] {
                 Address::Fixed(address) => {
                     let address = *address;
                     self.connect(now, peer, &[address], registry);
@@ -342,12 +372,12 @@ impl Peers {
     }
 
     fn connect(&mut self, now: Time, peer: NodeId, addresses: &[SocketAddr], registry: &Registry) {
-        let dial = self.dials.get_mut(&peer).expect("only peers with a dial state are connected to");
+        // The member may have been removed while its name was resolved.
+        let Some(dial) = self.dials.get_mut(&peer) else { return };
         // If a name has several addresses, attempts take them in rotation.
-        let address = addresses[dial.attempts % addresses.len()];
+        let address = addresses[dial.attempts.saturating_sub(1) / dial.addresses.len() % addresses.len()];
         dial.tried = Some(address);
         let begun = TcpStream::connect(address);
-        dial.attempts = dial.attempts.wrapping_add(1);
         let until = now + DIAL_WITHIN;
         self.due = self.due.min(until);
         if let Err(error) = begun.and_then(|socket| self.adopt(socket, Stage::Dialling { peer, until }, registry)) {
@@ -357,6 +387,10 @@ impl Peers {
 
     /// Records a failed attempt and schedules the next.
     fn dial_failed(&mut self, now: Time, peer: NodeId, why: &str) {
+        if self.up.contains_key(&peer) {
+            // The peer has connected meanwhile.
+            return;
+        }
         let tried = self.dials.get(&peer).and_then(|dial| dial.tried);
         let why = tried.map_or_else(|| why.to_owned(), |address| format!("{address}: {why}"));
         tracing::debug!(%peer, why, "failed to connect");
@@ -366,7 +400,7 @@ impl Peers {
 
     fn retry(&mut self, now: Time, peer: NodeId) {
         if let Some(dial) = self.dials.get_mut(&peer) {
-            let at = now + dial.pause;
+            let at = now + if peer < self.me { dial.pause } else { PAUSE_MAX };
             dial.next_at = Some(at);
             dial.pause = dial.pause.times(2).min(PAUSE_MAX);
             self.due = self.due.min(at);
@@ -378,6 +412,9 @@ impl Peers {
         let Some(socket) = self.sockets.get_mut(number) else { return };
         socket.ready = false;
         match socket.stage {
+            Stage::Dialling { peer, .. } if self.up.contains_key(&peer) => {
+                return self.close(now, number, "the peer has connected meanwhile", inputs);
+            }
             Stage::Dialling { peer, until } => match socket.stream.establish() {
                 Ok(true) => {
                     self.link_up(now, number, peer, inputs);
@@ -433,13 +470,14 @@ impl Peers {
             (Stage::Up { peer }, None) => peer,
             (Stage::Up { peer }, Some(node)) if node == peer => peer,
             (Stage::Up { peer }, Some(node)) => return Err(format!("{node} answers at the address of {peer}")),
-            (_, Some(node)) if self.others.contains(node) && node > self.me => {
+            (_, Some(node)) if !self.has_room_for(node) => {
+                return Err(format!("it claims to be {node}, and {OUTSIDERS_MAX} other learners are connected"));
+            }
+            (_, Some(node)) if node != self.me => {
                 self.link_up(now, number, node, inputs);
                 node
             }
-            (_, Some(node)) => {
-                return Err(format!("it claims to be {node}, which is not a member that connects to this one"));
-            }
+            (_, Some(node)) => return Err(format!("it claims to be {node}, which is the id of this member")),
             (_, None) => return Err("its first message is not a Hello".to_owned()),
         };
         if said.is_some() {
@@ -450,6 +488,11 @@ impl Peers {
         }
         inputs.push_back(Input::Peer { from, message });
         Ok(())
+    }
+
+    fn has_room_for(&self, peer: NodeId) -> bool {
+        let is_outsider = |peer: &NodeId| !self.dials.contains_key(peer);
+        !is_outsider(&peer) || self.up.keys().filter(|up| **up != peer && is_outsider(up)).count() < OUTSIDERS_MAX
     }
 
     fn link_up(&mut self, now: Time, number: u64, peer: NodeId, inputs: &mut VecDeque<Input>) {
@@ -465,6 +508,9 @@ impl Peers {
         }
         socket.stage = Stage::Up { peer };
         self.up.insert(peer, number);
+        if let Some(dial) = self.dials.get_mut(&peer) {
+            dial.next_at = None;
+        }
         tracing::debug!(%peer, "link up");
         inputs.push_back(Input::Link { peer, up: true });
     }

@@ -6,7 +6,7 @@
 
 use crate::log_limiter::LogLimiter;
 use ios_core::{
-    ids::NodeId,
+    ids::{NodeId, NodeSet},
     time::{Span, Time},
 };
 use std::collections::BTreeMap;
@@ -47,8 +47,17 @@ impl Away {
 }
 
 impl Reachability {
-    /// Adds a member that was not reached yet. `address` is given if this member has to connect to it.
+    /// Forgets all peers but these.
+    pub(super) fn retain(&mut self, members: NodeSet) {
+        self.peers.retain(|peer, _| members.contains(*peer));
+    }
+
+    /// Adds a member that was not reached yet, or updates its address. That is given if this member connects first.
     pub(super) fn add(&mut self, now: Time, peer: NodeId, address: Option<String>) {
+        if let Some(known) = self.peers.get_mut(&peer) {
+            known.address = address;
+            return;
+        }
         let why = if address.is_some() { "the first attempt to connect is under way" } else { "it has not connected" };
         self.peers.insert(peer, Peer { address, away: Some(Away::new(now, why)), absences: LogLimiter::default() });
     }

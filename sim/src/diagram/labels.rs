@@ -101,7 +101,7 @@ pub fn family(kind: MessageKind) -> &'static str {
         | MessageKind::SnapshotAck
         | MessageKind::SnapshotChunk
         | MessageKind::Diverged => "snapshot",
-        MessageKind::Hello | MessageKind::Refused | MessageKind::Launched => "link",
+        MessageKind::Hello | MessageKind::Refused | MessageKind::Launched | MessageKind::Standing => "link",
         MessageKind::Request | MessageKind::Response => "client",
     }
 }

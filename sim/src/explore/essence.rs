@@ -18,7 +18,7 @@ use ios_core::time::Time;
 pub const DROPPED: &[(&str, &str)] = &[
     ("config", "never changes"),
     ("options", "never changes"),
-    ("history", "never changes"),
+    ("history", "follows from the committed entries"),
     ("rng", "only varies timeouts"),
     ("latencies", "statistics"),
     ("batch_delay", "statistics: how long batches wait for more requests"),

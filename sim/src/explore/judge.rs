@@ -8,8 +8,8 @@ use ios_core::{
 };
 use std::collections::BTreeMap;
 
-/// The first property that is broken.
-pub fn broken(members: &[&Member], quorums: &QuorumSystem) -> Option<Finding> {
+/// The first property that is broken. `quorums` are those of each epoch.
+pub fn broken(members: &[&Member], quorums: &[QuorumSystem]) -> Option<Finding> {
     if let Some(finding) = members.iter().find_map(|member| member.finding.clone()) {
         return Some(finding);
     }
@@ -20,7 +20,10 @@ pub fn broken(members: &[&Member], quorums: &QuorumSystem) -> Option<Finding> {
         }
     }
     let mut chosen: BTreeMap<Index, (View, Digest)> = BTreeMap::new();
-    for ((index, view, digest), _) in acceptors.iter().filter(|(_, nodes)| quorums.has_phase2_quorum(**nodes)) {
+    for ((index, view, digest), nodes) in &acceptors {
+        if !quorums[view.epoch().0 as usize].has_phase2_quorum(*nodes) {
+            continue;
+        }
         let (first, other) = *chosen.entry(*index).or_insert((*view, *digest));
         if other != *digest {
             let text = format!("at index {index}, view {first} has chosen {other}, and view {view} {digest}");

@@ -13,7 +13,7 @@ use crate::{
     scenario::{MessageKind, event::Subject},
 };
 use ios_core::{
-    ids::{Incarnation, Index, NodeId, View},
+    ids::{Epoch, Incarnation, Index, NodeId, View},
     message::PeerMessage,
 };
 use std::{
@@ -23,7 +23,7 @@ use std::{
 use xxhash_rust::xxh3::xxh3_64;
 
 /// A member's requests for missing entries are lost from this number on. Each has a new number, so the states would
-/// never end.
+/// never end. Those of later epochs have far higher numbers.
 pub const FETCHES_MAX: u64 = 4;
 
 /// A number for each hash or key. Nothing depends on their order.
@@ -239,19 +239,19 @@ impl Known {
     /// Enters a new member.
     pub fn member(&mut self, essence: u64, member: Member, setup: &Setup) -> u32 {
         let id = self.members.len() as u32;
+        let promised = member.promised();
+        let is_next = |view: &View| view.node == member.id() && view.epoch() == promised.epoch() && *view > promised;
+        // The leader at the end of an epoch opens the first round of the next one by itself.
+        let is_renewal = member.opened.epoch() > Epoch::ZERO && member.opened.round_within() == 1;
         self.briefs.push(Brief {
             restarts: (member.incarnation().0 - 1) as u8,
-            next_view: self
-                .views
-                .iter()
-                .position(|view| view.node == member.id() && *view > member.promised())
-                .map(|place| place as u8),
-            strays: member.opened > View::ZERO && !self.views.contains(&member.opened),
+            next_view: self.views.iter().position(is_next).map(|place| place as u8),
+            strays: member.opened > View::ZERO && !is_renewal && !self.views.contains(&member.opened),
             writes: member.is_writing(),
-            takes: member.open && member.last().0 < u64::from(setup.indexes),
+            takes: member.open && !member.has_queue() && member.last().0 < u64::from(setup.indexes),
             leads: member.leads,
             calm: member.is_calm(),
-            promised: member.promised(),
+            promised,
         });
         self.members.push(member);
         self.member_ids.insert(essence, id);
@@ -344,16 +344,17 @@ impl Message {
 
     /// Whether the search decides when it arrives. Other messages are delivered at once, or left out.
     pub fn is_explored(&self) -> bool {
-        !matches!(
-            self.message,
+        match &self.message {
             PeerMessage::Hello(_)
-                | PeerMessage::Launched(_)
-                | PeerMessage::PreVote { .. }
-                | PeerMessage::PreVoteReply { .. }
-                | PeerMessage::HeartbeatAck { .. }
-                | PeerMessage::Heartbeat { commit_index: Index::ZERO, .. }
-                | PeerMessage::Reject { .. }
-                | PeerMessage::Fetch { nonce: (_, FETCHES_MAX..), .. }
-        )
+            | PeerMessage::Launched(_)
+            | PeerMessage::PreVote { .. }
+            | PeerMessage::PreVoteReply { .. }
+            | PeerMessage::HeartbeatAck { .. }
+            | PeerMessage::Reject { .. } => false,
+            PeerMessage::Heartbeat { commit_index, .. } => *commit_index > Index::ZERO,
+            PeerMessage::Standing(standing) => standing.commit_index > Index::ZERO,
+            PeerMessage::Fetch { nonce: (_, number), .. } => *number < FETCHES_MAX,
+            _ => true,
+        }
     }
 }

@@ -16,10 +16,12 @@ use crate::{
 };
 use ios_core::{
     Node, NodeConfig,
+    configuration::Change,
     ids::{ConnectionId, Digest, Incarnation, Index, NodeId, OpId, View},
     interface::{DiskAction, DiskResult, FileId, Input, Note, Output},
     journal::{Fact, facts},
-    message::{Hello, PeerMessage},
+    message::{ClientRequest, Hello, PeerMessage, Standing},
+    quorum::QuorumSystem,
     time::{Span, Time},
 };
 use std::{
@@ -50,7 +52,7 @@ pub enum Event {
     ReceiveLate { from: NodeId, message: PeerMessage },
     /// The election timer fires, and the pre-vote succeeds for this view.
     Stand { view: View },
-    /// A client sends a write.
+    /// A client sends a write, or an operator asks for the [`Replacement`].
     Request,
     /// The disk completes every operation in progress, and those that follow from them.
     Sync,
@@ -88,6 +90,17 @@ pub struct Surroundings {
     /// The last `Hello` that each member sent in its first incarnation.
     pub hellos: Vec<Hello>,
     pub program: Program,
+    /// The quorum system of each epoch.
+    pub quorums: Vec<QuorumSystem>,
+    pub replacement: Option<Replacement>,
+}
+
+/// The change of the members that an operator asks of n0, instead of a write at index 1.
+#[derive(Clone, Debug)]
+pub struct Replacement {
+    pub change: Change,
+    /// The new member, and its report that it waits for a vote.
+    pub report: (NodeId, Standing),
 }
 
 /// A member between two inputs.
@@ -170,6 +183,11 @@ impl Member {
     /// Whether disk operations are in progress.
     pub fn is_writing(&self) -> bool {
         !self.pending.is_empty()
+    }
+
+    /// Whether a write waits for room in the window. More of them would only make its batch longer.
+    pub fn has_queue(&self) -> bool {
+        self.node.report().queued.used > 0
     }
 
     pub fn incarnation(&self) -> Incarnation {
@@ -361,11 +379,7 @@ impl Member {
                 self.feed(Input::Peer { from: *from, message: message.clone() }, sent);
             }
             Event::Stand { view } => self.stand(*view, around, sent),
-            Event::Request => {
-                for request in around.program.requests(self.last().next()) {
-                    self.feed(Input::Client { connection: ConnectionId(0), request }, sent);
-                }
-            }
+            Event::Request => self.request(around, sent),
             Event::Sync => self.sync(sent),
             Event::Restarted { peer, incarnation, last } => {
                 self.calm |= last;
@@ -377,6 +391,20 @@ impl Member {
             Event::Crash { .. } => unreachable!("it has several results"),
         }
         self.turn(sent);
+    }
+
+    fn request(&mut self, around: &Surroundings, sent: &mut Vec<Sent>) {
+        let index = self.last().next();
+        let requests = match around.replacement.clone() {
+            Some(Replacement { change, report: (from, standing) }) if (self.id, index) == (NodeId(0), Index(1)) => {
+                self.feed(Input::Peer { from, message: PeerMessage::Standing(Box::new(standing)) }, sent);
+                Vec::from([ClientRequest::ChangeMembers { tag: 0, change: Box::new(change), force: true }])
+            }
+            _ => around.program.requests(index),
+        };
+        for request in requests {
+            self.feed(Input::Client { connection: ConnectionId(0), request }, sent);
+        }
     }
 
     /// `peer` says hello.

@@ -92,7 +92,7 @@ impl Replay {
             }
         }
         let members: Vec<&Member> = self.members.iter().collect();
-        Ok(judge::broken(&members, self.around.configs[0].configuration.quorums()))
+        Ok(judge::broken(&members, &self.around.quorums))
     }
 
     fn crash(&mut self, node: NodeId, variant: usize) -> Result<(), String> {

@@ -398,7 +398,7 @@ impl Search {
     fn judged(&self, members: &[u32; MEMBERS_MAX]) -> Option<Finding> {
         let members = members[..usize::from(self.setup.cluster.nodes)].iter();
         let members: Vec<&Member> = members.map(|id| &self.known.members[*id as usize]).collect();
-        judge::broken(&members, self.around.configs[0].configuration.quorums())
+        judge::broken(&members, &self.around.quorums)
     }
 
     fn key(&self, members: &[u32; MEMBERS_MAX], pool: u64) -> u64 {

@@ -2,16 +2,18 @@
 
 use super::{
     disk::Disk,
-    member::{Member, Record, START, Surroundings},
+    member::{Member, Record, Replacement, START, Sent, Surroundings},
     program::Program,
 };
 use crate::scenario::{Cluster, fields::Record as _};
 use ios_core::{
     NodeConfig,
-    ids::{DiskNonce, NodeId, View},
-    interface::Input,
+    configuration::{Change, Configuration},
+    ids::{DiskNonce, Epoch, Index, NodeId, View},
+    interface::{DiskAction, Input},
     journal,
-    message::{Hello, PeerMessage},
+    membership::Addresses,
+    message::{Founded as Founding, Hello, PeerMessage, Standing},
     options::Options,
 };
 use std::fmt;
@@ -33,7 +35,8 @@ pub struct Bounds {
 /// A set-up: all its behaviours are searched.
 #[derive(Clone, Debug)]
 pub struct Setup {
-    /// Members and their settings. Settings of clients have no meaning here.
+    /// Members and their settings. Settings of clients have no meaning here. A spare machine has joined, and an
+    /// operator asks n0 to put it in place of the last founder.
     pub cluster: Cluster,
     /// The views that members may open, in ascending order.
     pub views: Vec<View>,
@@ -54,7 +57,7 @@ impl fmt::Display for Setup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { cluster, views, indexes, crashes, .. } = self;
         let settings = cluster.settings().join(" ");
-        let (nodes, quorum) = (cluster.nodes, &cluster.quorum);
+        let (nodes, quorum) = (cluster.founders().len(), &cluster.quorum);
         let views: Vec<String> = views.iter().map(View::to_string).collect();
         let views = views.join(" ");
         write!(f, "{nodes} members ({quorum}), views {views}, indexes {indexes}, crashes {crashes}")?;
@@ -68,6 +71,10 @@ impl Setup {
     /// as rounds differ. For two views of one round, the names decide, so these have a set-up of their own.
     pub fn all(cluster: &Cluster, program: &Program, bounds: Bounds) -> Vec<Setup> {
         let Bounds { views, indexes, crashes } = bounds;
+        let setup = |views| Setup { cluster: cluster.clone(), views, indexes, crashes, program: program.clone() };
+        if cluster.spares > 0 {
+            return orders_with_change(cluster, views).into_iter().map(setup).collect();
+        }
         let mut orders: Vec<Vec<u8>> = Vec::from([Vec::new()]);
         for _ in 0..views {
             let longer = |order: Vec<u8>| {
@@ -81,59 +88,155 @@ impl Setup {
         };
         let one_round = || Vec::from([0, 1].map(|node| View { round: 1, node: NodeId(node) }));
         let tie = (views == 2 && cluster.nodes > 1).then(one_round);
-        let all = orders.into_iter().map(rounds).chain(tie);
-        let setup = |views| Setup { cluster: cluster.clone(), views, indexes, crashes, program: program.clone() };
-        all.map(setup).collect()
+        orders.into_iter().map(rounds).chain(tie).map(setup).collect()
     }
 
     /// Founds the cluster. Fails if the settings are invalid.
     pub fn found(&self) -> Result<Founded, String> {
-        let count = usize::from(self.cluster.nodes);
-        if !(1..=MEMBERS_MAX).contains(&count) {
-            return Err(format!("a search is possible with 1 to {MEMBERS_MAX} members, not {count}"));
-        }
-        if self.cluster.lease.is_some() {
-            return Err("leases rely on clocks, and a search has none".into());
-        }
-        if self.cluster.restored {
-            return Err("a search begins with an empty log".into());
-        }
-        if self.cluster.upgrades {
-            return Err("all members of a search run the same program".into());
-        }
+        self.check()?;
         let configuration = self.cluster.configuration()?;
         // Snapshots are taken by the number of batches alone. Their bytes say little in a log of a few entries.
         let options = Options { snapshot_growth: 0, ..self.cluster.options.clone() };
         let config = |node| NodeConfig { node, configuration: configuration.clone(), options: options.clone() };
         let configs: Vec<NodeConfig> = self.cluster.members().into_iter().map(config).collect();
-        let (mut members, mut flying, mut sent) = (Vec::new(), Vec::new(), Vec::new());
-        for config in &configs {
-            let mut disk = Disk::default();
-            for action in journal::format(config.node, DiskNonce(config.node.0.into()), &configuration) {
-                disk.perform(action);
-            }
-            let member = Member::open(config, &self.program, (disk, Record::default()), START, &mut sent);
-            members.push(member.map_err(|(_, problem)| problem)?);
-            flying.extend(sent.drain(..).map(|(to, message)| (config.node, to, message)));
+        let (founders, spares) = configs.split_at(configuration.members().len());
+        let mut start = Start::default();
+        for config in founders {
+            start.open(config, &self.program, journal::format(config.node, disk_of(config.node), &configuration))?;
         }
-        let mut hellos: Vec<Option<Hello>> = vec![None; count];
-        while let Some((from, to, message)) = flying.pop() {
-            if let PeerMessage::Hello(hello) = &message {
-                hellos[place(from)] =
-                    Some((**hello).clone()).filter(|hello| hello.complete).or(hellos[place(from)].take());
-            }
-            let member = &mut members[place(to)];
-            member.feed(Input::Peer { from, message }, &mut sent);
-            member.turn(&mut sent);
-            member.sync(&mut sent);
-            flying.extend(sent.drain(..).map(|(next, message)| (to, next, message)));
+        start.settle();
+        let mut quorums = Vec::from([configuration.quorums().clone()]);
+        let mut replacement = None;
+        if let Some(spare) = spares.first() {
+            start.join(spare, &self.program)?;
+            let asked = replacement.insert(Replacement::by(spare.node, &configuration));
+            let changed = configuration.changed_by(&asked.change).map_err(|error| error.to_string())?;
+            quorums.push(changed.quorums().clone());
         }
+        let Start { mut members, hellos, .. } = start;
         if self.crashes == 0 {
             members.iter_mut().for_each(Member::calm);
         }
         let hellos: Option<Vec<Hello>> = hellos.into_iter().collect();
-        let hellos = hellos.ok_or("the cluster was not founded")?;
-        Ok(Founded { members, around: Surroundings { configs, hellos, program: self.program.clone() } })
+        let (hellos, program) = (hellos.ok_or("the cluster was not founded")?, self.program.clone());
+        Ok(Founded { members, around: Surroundings { configs, hellos, program, quorums, replacement } })
+    }
+
+    fn check(&self) -> Result<(), String> {
+        let Cluster { nodes, spares, lease, restored, upgrades, .. } = &self.cluster;
+        if !(1..=MEMBERS_MAX).contains(&usize::from(*nodes)) {
+            return Err(format!("a search is possible with 1 to {MEMBERS_MAX} machines, not {nodes}"));
+        }
+        let obstacles = [
+            (lease.is_some(), "leases rely on clocks, and a search has none"),
+            (*restored, "a search begins with an empty log"),
+            (*upgrades, "all members of a search run the same program"),
+            (*spares > 1 || *spares == 1 && *nodes < 3, "a search replaces one member of at least two"),
+            (*spares > 0 && self.crashes > 0, "a search has a change of the members or a crash, not both"),
+        ];
+        obstacles.into_iter().find(|(applies, _)| *applies).map_or(Ok(()), |(_, why)| Err(why.into()))
+    }
+}
+
+/// Every order of `views` elections before and after the change, in which n0 has one before it. Names matter here,
+/// because n0 proposes the change and the last founder leaves.
+fn orders_with_change(cluster: &Cluster, views: u8) -> Vec<Vec<View>> {
+    let (before, leaving) = (cluster.founders(), cluster.founders().pop());
+    let after: Vec<NodeId> = cluster.members().into_iter().filter(|node| Some(*node) != leaving).collect();
+    // The first round of the new epoch belongs to the leader that ends the old one.
+    let renewal = View::first_of(Epoch(1)).round + 1;
+    let mut orders: Vec<Vec<View>> = Vec::from([Vec::new()]);
+    for _ in 0..views {
+        let longer = |order: Vec<View>| {
+            let last = order.last().map_or(0, |view| view.round);
+            let old = before.iter().filter(|_| last < renewal).map(|node| View { round: last + 1, node: *node });
+            let new = after.iter().map(|node| View { round: last.max(renewal) + 1, node: *node });
+            old.chain(new).map(|view| [&order[..], &[view]].concat()).collect::<Vec<_>>()
+        };
+        orders = orders.into_iter().flat_map(longer).collect();
+    }
+    orders.retain(|order| order.iter().any(|view| view.epoch() == Epoch::ZERO && view.node == NodeId(0)));
+    orders
+}
+
+impl Replacement {
+    /// The spare machine `new` takes the place of the last member.
+    fn by(new: NodeId, configuration: &Configuration) -> Self {
+        let mut draft = configuration.draft().clone();
+        draft.members.pop();
+        draft.members.push(new);
+        let disks = draft.members.iter().copied().map(disk_of).collect();
+        let addresses = vec![Addresses::default(); draft.members.len()];
+        let standing = Standing {
+            disk: disk_of(new),
+            epoch: Epoch::ZERO,
+            commit_index: Index::ZERO,
+            wants_vote: true,
+            addresses: Addresses::default(),
+        };
+        Self { change: Change { epoch: Epoch(1), draft, disks, addresses }, report: (new, standing) }
+    }
+}
+
+fn disk_of(node: NodeId) -> DiskNonce {
+    DiskNonce(node.0.into())
+}
+
+/// Members that greet each other. Every message arrives.
+#[derive(Default)]
+struct Start {
+    members: Vec<Member>,
+    /// The last `Hello` of each member that knows the complete founding.
+    hellos: Vec<Option<Hello>>,
+    flying: Vec<(NodeId, Sent)>,
+}
+
+impl Start {
+    /// Opens the next member on a disk that `format` makes.
+    fn open(&mut self, config: &NodeConfig, program: &Program, format: Vec<DiskAction>) -> Result<(), String> {
+        let (mut disk, mut sent) = (Disk::default(), Vec::new());
+        for action in format {
+            disk.perform(action);
+        }
+        let member = Member::open(config, program, (disk, Record::default()), START, &mut sent);
+        self.members.push(member.map_err(|(_, problem)| problem)?);
+        self.hellos.push(None);
+        self.flying.extend(sent.into_iter().map(|sent| (config.node, sent)));
+        Ok(())
+    }
+
+    /// Opens the next member as a learner of the founded cluster.
+    fn join(&mut self, config: &NodeConfig, program: &Program) -> Result<(), String> {
+        let Some(Hello { founded: Some((cluster, disks)), genesis, .. }) = self.hellos[0].clone() else {
+            return Err("the cluster was not founded".into());
+        };
+        let founding = Founding { cluster, disks, genesis };
+        let format = journal::format_to_join(config.node, disk_of(config.node).0, &config.configuration, founding);
+        self.open(config, program, format.expect("it is the same cluster"))?;
+        for founder in config.configuration.members() {
+            self.feed(*founder, Input::Link { peer: config.node, up: true });
+        }
+        self.settle();
+        Ok(())
+    }
+
+    fn settle(&mut self) {
+        while let Some((from, (to, message))) = self.flying.pop() {
+            if let PeerMessage::Hello(hello) = &message
+                && hello.complete
+            {
+                self.hellos[place(from)] = Some((**hello).clone());
+            }
+            self.feed(to, Input::Peer { from, message });
+        }
+    }
+
+    fn feed(&mut self, node: NodeId, input: Input) {
+        let (member, mut sent) = (&mut self.members[place(node)], Vec::new());
+        member.feed(input, &mut sent);
+        member.turn(&mut sent);
+        member.sync(&mut sent);
+        self.flying.extend(sent.into_iter().map(|sent| (node, sent)));
     }
 }
 

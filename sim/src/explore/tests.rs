@@ -2,7 +2,7 @@
 
 use super::{
     Explored, Finding, Limits, Program, Report, Setup, Trail, Verdict, essence::DROPPED, explore, judge::broken,
-    member::Event, setup::Founded,
+    member::Event, search::Search, setup::Founded,
 };
 use crate::{oracle::Oracle, scenario::Cluster};
 use ios_core::ids::{Digest, Index, NodeId, View};
@@ -28,9 +28,19 @@ fn a_search_is_complete_and_the_same_with_any_number_of_threads() {
 }
 
 #[test]
+fn a_search_of_a_change_reaches_the_votes_of_the_new_members() {
+    let cluster = Cluster { nodes: 4, spares: 1, window: 1, ..Cluster::default() };
+    let mut search = Search::new(&Setup { cluster, indexes: 2, ..setup(1, 0) }, 1).unwrap();
+    assert_eq!(search.run(&|report| report.states > 50_000).found, None);
+    let records = |id| search.known.members.iter().filter(move |it| it.id() == NodeId(id)).map(|it| &it.record);
+    let accepts = |id| records(id).any(|record| record.accepted.iter().any(|(index, ..)| *index == Index(2)));
+    assert_eq!([0, 1, 2, 3].map(accepts), [true, true, false, true]);
+    assert!(records(0).any(|record| record.executed.contains_key(&Index(2))));
+}
+
+#[test]
 fn oracles_fire_on_what_was_ever_accepted() {
     let Founded { mut members, around } = setup(2, 0).found().unwrap();
-    let quorums = around.configs[0].configuration.quorums().clone();
     let view = |round| View { round, node: NodeId(0) };
     let mut judged = |accepted: &[(usize, u64, u64)], committed: &[u64]| -> Option<Finding> {
         for member in &mut members {
@@ -40,7 +50,7 @@ fn oracles_fire_on_what_was_ever_accepted() {
             members[*member].record.accepted.insert((Index(1), view(*round), Digest(*digest)));
         }
         members[0].record.committed = committed.iter().map(|digest| (Index(1), Digest(*digest))).collect();
-        broken(&members.iter().collect::<Vec<_>>(), &quorums)
+        broken(&members.iter().collect::<Vec<_>>(), &around.quorums)
     };
     assert_eq!(judged(&[(0, 1, 7), (1, 1, 7), (2, 2, 8)], &[7]), None);
     assert_eq!(judged(&[(0, 1, 7), (1, 1, 7), (1, 2, 8), (2, 2, 8)], &[]).unwrap().0, Oracle::Agreement);

@@ -14,7 +14,7 @@
 //! ```
 //! `deliver` names a message like a scenario's `set drop` does; with `late`, the receiver's process was paused before.
 
-use crate::scenario::{End, MessageFate, Override, Scenario, event::Subject};
+use crate::scenario::{End, MessageFate, Override, Scenario, event::Subject, parse};
 use ios_core::ids::{Index, NodeId, View};
 use std::{fmt, str::FromStr};
 
@@ -131,12 +131,10 @@ fn step(name: &str, rest: &str) -> Result<Step, String> {
         id.map(NodeId).ok_or_else(|| format!("\"{text}\" is not a member, such as n0"))
     };
     match name {
-        "stand" => {
-            let (round, owner) =
-                rest.split_once('.').ok_or_else(|| format!("\"{rest}\" is not a view, such as 1.n0"))?;
-            let round = round.parse().ok().filter(|round| *round > 0).ok_or("rounds are numbers from 1")?;
-            Ok(Step::Stand(View { round, node: node(owner)? }))
-        }
+        "stand" => match parse::view(rest)? {
+            view if view.round_within() == 0 => Err("rounds are numbers from 1".into()),
+            view => Ok(Step::Stand(view)),
+        },
         "write" => node(rest).map(Step::Write),
         "sync" => node(rest).map(Step::Sync),
         "crash" => {

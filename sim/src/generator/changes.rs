@@ -5,17 +5,18 @@ use super::{draw::Draw, extend_timeouts};
 use crate::{
     scenario::{
         Action, Condition, End, EventKind, Flap, Lasting, Line, MessageFate, MessageKind, Override, Percent, Scenario,
-        Target, Trigger, Who,
+        Target, Trigger, Who, check,
     },
     world::{
         fault_budget::spares_somebody,
-        faults::{Change, Crash, CrashAll, Partition, Power, Replace, Settings, Sides},
+        faults::{Change, Crash, CrashAll, Members, Partition, Power, Replace, Settings, Sides},
     },
 };
 use ios_core::{
     configuration::{Configuration, ConfigurationDraft},
     ids::{Epoch, NodeId, NodeSet, View},
     level,
+    membership::Setting,
     options::Participant,
     quorum::QuorumSpec,
     time::{Span, Time},
@@ -40,15 +41,42 @@ pub(super) fn changes(draw: &mut Draw, scenario: &mut Scenario, calm: bool) {
     if !calm && draw.coin() {
         replaced(draw, scenario);
     }
+    if scenario.cluster.nodes > 1 && draw.coin() {
+        resized(draw, scenario);
+    }
     // Clients wait for each other in a narrow window.
     let window = scenario.cluster.window;
-    let narrowest = scenario.plan.iter().filter_map(|line| match &line.action {
-        Action::Change(change) => change.settings.window,
-        _ => None,
-    });
-    scenario.cluster.window = narrowest.chain([window]).min().expect("at least the first one");
+    let configurations = scenario.configurations().expect("every change fits");
+    scenario.cluster.window = configurations.iter().map(Configuration::window).min().expect("at least the first one");
     extend_timeouts(scenario, false);
     scenario.cluster.window = window;
+}
+
+/// Members are added and removed, up to all of them. The operator tries again and again, and the wishes may overlap.
+fn resized(draw: &mut Draw, scenario: &mut Scenario) {
+    let nodes = scenario.cluster.nodes;
+    scenario.cluster.spares = draw.range(0, u64::from(nodes).div_ceil(2).min(u64::from(nodes) - 1)) as u8;
+    if check::problem(scenario).is_some() {
+        // The quorums, or the core, need all machines from the beginning.
+        scenario.cluster.spares = 0;
+    }
+    let all: NodeSet = scenario.cluster.members().into_iter().collect();
+    let spares = all.difference(scenario.cluster.founders().into_iter().collect());
+    let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
+    let mut time = draw.time(run / 20, run / 3);
+    for _ in 0..draw.range(1, 3) {
+        let one = NodeId(draw.range(0, u64::from(nodes) - 1) as u8);
+        let nodes = match draw.range(0, 3) {
+            0 => all,
+            1 if !spares.is_empty() => spares,
+            2 => all.without(one),
+            _ => all.iter().filter(|_| draw.coin()).collect::<NodeSet>().with(one),
+        };
+        let flap = Some(Flap { times: draw.range(10, 40) as u32, gap: Span(draw.log_time(timeout / 16, timeout / 2)) });
+        let action = Members { nodes, lasting: Lasting { time: Some(Span::millis(1)), flap } }.into();
+        scenario.plan.push(Line { condition: Condition::At(Time(time)), action });
+        time = (time + draw.log_time(timeout / 2, timeout * 8)).min(run * 9 / 10);
+    }
 }
 
 /// A member outside the core loses its disk, and gets a new one. The operator tries again until that has its vote.
@@ -117,7 +145,7 @@ fn outlived(draw: &mut Draw, scenario: &mut Scenario) {
     (workload.reads, workload.participant) = (Percent(50), Percent(100));
     (workload.ops, workload.think) = (workload.ops.max(200), (Span::ZERO, Span::millis(4)));
     let (timeout, members) = (cluster.options.election_timeout.0, cluster.members());
-    let settings = Settings { quorum: Some(QuorumSpec::Majority), ..Settings::default() };
+    let settings = Settings { values: vec![Setting::Quorum(QuorumSpec::Majority)], level: None };
     let deaf = *draw.pick(&members);
     let after = Span(draw.log_time(Span::millis(1).0, Span::millis(50).0));
     let fate = MessageFate::Delay(Span(draw.log_time(timeout / 4, timeout / 2)));
@@ -158,8 +186,22 @@ fn settings(draw: &mut Draw, scenario: &Scenario) -> Settings {
     let window = draw.coin().then(|| if draw.one_in(4) { 1 } else { draw.log(1, widest) });
     let lease = cluster.lease.filter(|_| draw.coin()).map(|lease| draw.coin().then_some(lease));
     let quorum = draw.coin().then(|| quorum(draw, cluster.nodes)).filter(|quorum| suits(scenario, quorum));
-    let level = draw.one_in(4).then_some(level::NEWEST);
-    Settings { quorum, window, lease, level }
+    let level = draw.one_in(4).then(|| draw.range(level::DISKS.into(), level::NEWEST.into()) as u32);
+    let other = draw.one_in(3).then(|| other_setting(draw, scenario)).flatten();
+    let values = [quorum.map(Setting::Quorum), window.map(Setting::Window), lease.map(Setting::Lease), other];
+    Settings { values: values.into_iter().flatten().collect(), level }
+}
+
+/// A setting that only a change of level 3 can set.
+fn other_setting(draw: &mut Draw, Scenario { cluster, workload, .. }: &Scenario) -> Option<Setting> {
+    // With a lock or with transfers, the check of the history needs to know all changes.
+    let may_forget = workload.lockers == 0 && workload.tellers == 0;
+    match draw.range(0, 3) {
+        0 => Some(Setting::SessionTtl(cluster.session_ttl.times(draw.range(2, 4)))),
+        1 => may_forget.then(|| Setting::HistoryBytes(draw.log(1, cluster.history_bytes.min(20_000)))),
+        2 => (cluster.window <= 32).then_some(Setting::IndexExclusivity(!cluster.index_exclusivity)),
+        _ => Some(Setting::ImplicitCommit(!cluster.implicit_commit)),
+    }
 }
 
 fn quorum(draw: &mut Draw, nodes: u8) -> QuorumSpec {

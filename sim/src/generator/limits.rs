@@ -126,6 +126,7 @@ mod tests {
     /// Numeric keys without a row above: their ends depend on other settings, or are drawn anyway.
     const ELSEWHERE: &[&str] = &[
         "nodes",
+        "spares",
         "told",
         "session_ttl",
         "client_retry",

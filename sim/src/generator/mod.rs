@@ -21,7 +21,7 @@ mod rare;
 mod repairs;
 mod spared_core;
 
-use crate::scenario::{Action, Cluster, Line, Scenario, Workload};
+use crate::scenario::{Action, Cluster, Line, Order, Scenario, Workload};
 use changes::changes;
 use cluster::{clocks, cluster, disk, links, workload};
 use contested_index::contested_index;
@@ -182,6 +182,10 @@ fn swarm(draw: &mut Draw, seed: u64) -> Scenario {
     }
     if !calm {
         aimed(&mut aside, seed, &mut scenario);
+    }
+    if scenario.order != Order::Independent {
+        // These delays last for ever, and heartbeats alone would fill a shorter queue.
+        scenario.network.queue = scenario.network.queue.max(4);
     }
     begin_empty(&mut scenario);
     changing(seed, calm, &mut scenario);
@@ -473,6 +477,9 @@ pub(super) mod tests {
         "replace n",
         "upgrades=on",
         "level=2",
+        "level=3",
+        "spares=",
+        "members n",
     ];
 
     #[test]

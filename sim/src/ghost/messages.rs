@@ -76,9 +76,7 @@ impl Ghost {
                 self.check_commit_index(node, "Heartbeat", *commit_index)
             }
             PeerMessage::Entries { leading, entries, .. } => {
-                for (index, batch) in entries {
-                    self.chosen(node, "hands out", *index, batch.digest())?;
-                }
+                entries.iter().try_for_each(|(index, batch)| self.chosen(node, "hands out", *index, batch.digest()))?;
                 leading
                     .as_deref()
                     .map_or(Ok(()), |(_, commit_index)| self.check_commit_index(node, "Entries", *commit_index))
@@ -94,6 +92,7 @@ impl Ghost {
             // The promise named here only makes the receiver try a higher view, so it need not be durable.
             PeerMessage::PreVoteReply { .. } | PeerMessage::Reject { .. } => Ok(()),
             PeerMessage::Forward { batch, .. } => self.batch(node, batch),
+            PeerMessage::Standing(standing) => self.check_commit_index(node, "Standing", standing.commit_index),
             PeerMessage::SnapshotOffer { seal } => self.offers(node, seal),
             PeerMessage::SnapshotChunk { seal, .. } => self.offers(node, seal),
             PeerMessage::Refused { .. }
@@ -241,7 +240,7 @@ impl Ghost {
     }
 
     fn carries(&mut self, index: Index, batch: &Batch) -> Result<(), Finding> {
-        if batch.is_empty() || !self.exclusive {
+        if batch.is_empty() || !self.log.epochs().deciding(index).draft.index_exclusivity {
             return Ok(());
         }
         self.checks.count(Oracle::Exclusivity);

@@ -33,7 +33,7 @@ use time::Stamps;
 use crate::oracle::{Checks, Oracle, Violation};
 use ios_core::{
     batch::Batch,
-    configuration::{Change, Configuration},
+    configuration::Configuration,
     ids::{ConnectionId, Digest, Epoch, Incarnation, Index, NodeId, NodeSet, Revision, Sequence, SessionId, View},
     interface::Note,
     journal::{Fact, Recovered},
@@ -69,17 +69,13 @@ pub struct Taken {
 /// The ghost of one cluster.
 #[derive(Debug)]
 pub struct Ghost {
-    /// The members, which are the same in every epoch.
+    /// All machines, whether they are members or not.
     everyone: NodeSet,
     options: Options,
-    /// Whether an index may carry only one client batch, ever.
-    exclusive: bool,
     /// For each (follower, leader): view and time of the latest heartbeat acknowledgement that granted a lease.
     granted: BTreeMap<(NodeId, NodeId), (View, Time)>,
     /// The time of the event being checked.
     now: Time,
-    /// The silence, in log time, after which a session expires.
-    session_ttl: Span,
     rate_ppm: u64,
     /// The sum of all forward clock jumps.
     jumped: Span,
@@ -103,20 +99,18 @@ pub struct Ghost {
 }
 
 impl Ghost {
-    /// The ghost of a cluster with empty disks. `options` apply to every member. `rate_ppm` is the largest rate error
-    /// of any fast clock.
-    pub fn new(configuration: &Configuration, options: &Options, rate_ppm: u32) -> Self {
-        let last = configuration.members().last().map_or(0, |node| usize::from(node.0));
+    /// The ghost of a cluster with empty disks, on this many machines. `options` apply to every member. `rate_ppm` is
+    /// the largest rate error of any fast clock.
+    pub fn new(configuration: &Configuration, machines: u8, options: &Options, rate_ppm: u32) -> Self {
+        let everyone: NodeSet = (0..machines).map(NodeId).collect();
         Self {
             options: options.clone(),
-            exclusive: configuration.index_exclusivity(),
             granted: BTreeMap::new(),
             now: Time::ZERO,
-            session_ttl: configuration.session_ttl(),
             rate_ppm: u64::from(rate_ppm),
             jumped: Span::ZERO,
             log: Log::new(configuration),
-            members: (0..=last).map(|id| Member::new(NodeId(id as u8))).collect(),
+            members: everyone.iter().map(Member::new).collect(),
             remembered: Vec::new(),
             outcasts: NodeSet::EMPTY,
             led: BTreeMap::new(),
@@ -127,7 +121,7 @@ impl Ghost {
             events: 0,
             checks: Checks::default(),
             violation: None,
-            everyone: configuration.members().iter().copied().collect(),
+            everyone,
         }
     }
 
@@ -166,6 +160,24 @@ impl Ghost {
     /// The epoch that every member must enter in the end.
     pub fn last_epoch(&self) -> Epoch {
         self.log.epochs().last()
+    }
+
+    /// The members in that epoch.
+    pub fn last_members(&self) -> &[NodeId] {
+        &self.log.epochs().latest().draft.members
+    }
+
+    /// Whether the disk of `node` has voted, and must stop in the end because it has no vote in the last epoch.
+    pub fn is_removed(&self, node: NodeId) -> bool {
+        let member = &self.members[usize::from(node.0)];
+        let has_voted = !member.joined || member.vouched > View::ZERO;
+        has_voted && self.log.epochs().latest().names_members && self.votes(node, self.last_epoch()) == Ok(false)
+    }
+
+    /// A member stops because it has no vote in `epoch`.
+    pub fn leaves(&mut self, now: Time, node: NodeId, epoch: Epoch) {
+        let found = self.may_leave(node, epoch);
+        self.judge(now, found);
     }
 
     /// Whether a batch is chosen at `index`.
@@ -335,12 +347,10 @@ impl Ghost {
             return;
         }
         self.events += 1;
+        if let Some((_, change, _)) = request.change() {
+            return self.log.epochs_mut().asked(&change);
+        }
         let (tag, mode) = match request {
-            ClientRequest::Change { epoch, draft, .. } => {
-                let change = Change { epoch: *epoch, draft: (**draft).clone(), disks: Vec::new() };
-                return self.log.epochs_mut().asked(&change);
-            }
-            ClientRequest::ChangeVoters { change, .. } => return self.log.epochs_mut().asked(change),
             ClientRequest::Read { tag, .. } => (*tag, ReadMode::Leader),
             ClientRequest::ParticipantRead { tag, .. } => (*tag, ReadMode::Participant),
             ClientRequest::StaleRead { tag, .. } => (*tag, ReadMode::Stale),

@@ -31,7 +31,7 @@ enum Rule {
 }
 
 impl Quorums {
-    /// The quorums of a configuration with the members `0..n`.
+    /// The quorums of a configuration. Only one with the members `0..n` may have weights or a grid.
     pub fn new(configuration: &Configuration) -> Self {
         let members: NodeSet = configuration.members().iter().copied().collect();
         let n = members.len();

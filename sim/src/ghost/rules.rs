@@ -44,8 +44,42 @@ impl Ghost {
     /// Whether the disk of `node` votes in this epoch.
     pub(super) fn votes(&self, node: NodeId, epoch: Epoch) -> Result<bool, Finding> {
         let member = &self.members[usize::from(node.0)];
-        let listed = self.log.epochs().of(epoch)?.disks.get(self.everyone.rank(node)).copied();
-        Ok(listed.map_or(!member.joined, |disk| member.nonce.is_none_or(|nonce| nonce == disk)))
+        let Stretch { draft, disks, .. } = self.log.epochs().of(epoch)?;
+        let Some(place) = draft.members.iter().position(|id| *id == node) else { return Ok(false) };
+        Ok(disks.get(place).map_or(!member.joined, |disk| member.nonce.is_none_or(|nonce| nonce == *disk)))
+    }
+
+    /// A member stops for good. A phase 2 quorum of `epoch` must hold everything before it, and its own disk must have
+    /// no vote there.
+    pub(super) fn may_leave(&mut self, node: NodeId, epoch: Epoch) -> Result<(), Finding> {
+        self.checks.count(Oracle::Epoch);
+        let first = self.log.epochs().of(epoch)?.first;
+        if self.votes(node, epoch)? {
+            return Err((Oracle::Epoch, format!("{node} leaves, and has a vote in epoch {epoch}")));
+        }
+        if self.log.prefix() < first {
+            return Err((Oracle::Epoch, format!("{node} leaves before epoch {epoch} has chosen its first entry")));
+        }
+        Ok(())
+    }
+
+    /// No disk that was removed gets a vote in `epoch`, because it may have stopped for good.
+    fn lists_no_removed_disk(&self, epoch: Epoch) -> Result<(), Finding> {
+        let before = Epoch(epoch.0 - 1);
+        if !self.log.epochs().of(before)?.names_members {
+            return Ok(());
+        }
+        for node in self.everyone.iter().filter(|node| self.members[usize::from(node.0)].nonce.is_some()) {
+            let votes = |epoch| self.votes(node, epoch) == Ok(true);
+            let vouched = self.members[usize::from(node.0)].vouched;
+            if votes(epoch) && !votes(before) && vouched > View::ZERO && vouched.epoch() < before {
+                return Err((
+                    Oracle::Epoch,
+                    format!("the disk of {node} was removed, and votes again in epoch {epoch}"),
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// `node` relies on its own acceptance. It must be durable, or superseded by another durable record of the same
@@ -176,7 +210,9 @@ impl Ghost {
         }
         self.checks.count(Oracle::Epoch);
         let Stretch { first, draft, disks, .. } = self.log.epochs().of(epoch)?.clone();
-        if identity.entered.as_deref() != Some(&Entered { first, draft, disks }) {
+        let entered = identity.entered.as_deref().map(|Entered { first, draft, disks, .. }| (first, draft, disks));
+        self.lists_no_removed_disk(epoch)?;
+        if entered != Some((&first, &draft, &disks)) {
             return Err((Oracle::Epoch, format!("{node} enters epoch {epoch} with another configuration")));
         }
         let (snapshot, recorded) = (self.member(node).snapshot, self.member(node).recorded);

@@ -127,7 +127,7 @@ impl Ghost {
         if here.is_further_behind(&latest) {
             self.stamps.latest = Some(here);
         }
-        self.expiries(node, &here)
+        self.expiries(node, &here, self.log.epochs().deciding(index).draft.session_ttl)
     }
 
     /// The maximum progress of any clock of the cluster in this much real time.
@@ -144,7 +144,7 @@ impl Ghost {
 
     /// Checks the sessions that `node` expired in the batch `here`, at its first execution. Each must have sent no
     /// request for its full lifetime, both in log time and in real time. Other signs of life only extend the lifetime.
-    fn expiries(&mut self, node: NodeId, here: &Moment) -> Result<(), Finding> {
+    fn expiries(&mut self, node: NodeId, here: &Moment, ttl: Span) -> Result<(), Finding> {
         let expired = self.stamps.expired.iter().filter(|(on, _)| *on == node).map(|(_, session)| *session);
         for session in expired {
             self.checks.count(Oracle::LogTime);
@@ -152,7 +152,6 @@ impl Ghost {
             let Some(outcome) = self.log.outcome(last) else { continue };
             let proposed = self.log.proposed_at(last, outcome.digest).unwrap_or(Time::ZERO);
             let (silent, real) = (here.log.since(outcome.log_time), here.real.since(proposed));
-            let ttl = self.session_ttl;
             if silent < ttl || self.at_most(real) < ttl {
                 let clocks = self.clocks();
                 return Err((

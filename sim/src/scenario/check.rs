@@ -34,6 +34,12 @@ pub const FLAPS_MAX: u32 = 1000;
 pub const SKEW_MAX: i32 = 100_000;
 
 impl Cluster {
+    /// The machines that found the cluster.
+    pub fn founders(&self) -> Vec<NodeId> {
+        (0..self.nodes.saturating_sub(self.spares)).map(NodeId).collect()
+    }
+
+    /// All machines, the spare ones too.
     pub fn members(&self) -> Vec<NodeId> {
         (0..self.nodes).map(NodeId).collect()
     }
@@ -41,7 +47,7 @@ impl Cluster {
     /// The configuration that the cluster is founded with, or the reason why it is invalid.
     pub fn configuration(&self) -> Result<Configuration, String> {
         let draft = ConfigurationDraft {
-            members: self.members(),
+            members: self.founders(),
             quorum: self.quorum.clone(),
             window: self.window,
             index_exclusivity: self.index_exclusivity,
@@ -94,6 +100,7 @@ fn cluster(cluster: &Cluster) -> Result<(), String> {
     require((1..=NODES_MAX).contains(&cluster.nodes), || {
         format!("nodes={} is not within 1 to {NODES_MAX}", cluster.nodes)
     })?;
+    require(cluster.spares < cluster.nodes, || format!("spares={} leaves no member", cluster.spares))?;
     require(cluster.clients <= CLIENTS_MAX, || format!("clients={} is above {CLIENTS_MAX}", cluster.clients))?;
     require((1..=NODES_MAX).contains(&cluster.known_members), || {
         format!("told={} is not within 1 to {NODES_MAX}", cluster.known_members)

@@ -43,10 +43,11 @@ pub enum MessageKind {
     ReadIndexAsk,
     ReadIndex,
     Launched,
+    Standing,
 }
 
 impl MessageKind {
-    pub const NAMES: [(MessageKind, &'static str); 31] = [
+    pub const NAMES: [(MessageKind, &'static str); 32] = [
         (MessageKind::Hello, "Hello"),
         (MessageKind::Refused, "Refused"),
         (MessageKind::PreVote, "PreVote"),
@@ -78,6 +79,7 @@ impl MessageKind {
         (MessageKind::ReadIndexAsk, "ReadIndexAsk"),
         (MessageKind::ReadIndex, "ReadIndex"),
         (MessageKind::Launched, "Launched"),
+        (MessageKind::Standing, "Standing"),
     ];
 }
 
@@ -111,6 +113,7 @@ impl Subject {
         let (kind, view, index) = match message {
             PeerMessage::Hello(_) => (MessageKind::Hello, None, None),
             PeerMessage::Launched(_) => (MessageKind::Launched, None, None),
+            PeerMessage::Standing(_) => (MessageKind::Standing, None, None),
             PeerMessage::Refused { .. } => (MessageKind::Refused, None, None),
             PeerMessage::PreVote { view } => (MessageKind::PreVote, Some(*view), None),
             PeerMessage::PreVoteReply { view, .. } => (MessageKind::PreVoteReply, Some(*view), None),

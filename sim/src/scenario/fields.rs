@@ -184,6 +184,7 @@ record! { Cluster {
     "lease" => lease;
     "session_ttl" => session_ttl;
     "history_bytes" => history_bytes;
+    "spares" => spares;
     "restored" => restored;
     "upgrades" => upgrades;
     "client_retry" => client_retry;

@@ -107,8 +107,10 @@ pub enum Expect {
 /// The settings of the cluster. Members are `n0..`, clients are `c0..`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Cluster {
-    /// The number of members, 1 to [`NODES_MAX`].
+    /// The number of machines, 1 to [`NODES_MAX`].
     pub nodes: u8,
+    /// The last so many of them do not found the cluster. They have no disk until they join.
+    pub spares: u8,
     pub quorum: QuorumSpec,
     /// The number of indexes that may be proposed beyond the chosen prefix.
     pub window: u64,
@@ -152,6 +154,7 @@ impl Default for Cluster {
             lease: None,
             session_ttl: Span::secs(60),
             history_bytes: HISTORY_BYTES,
+            spares: 0,
             restored: false,
             upgrades: false,
             options: Options {

@@ -335,7 +335,7 @@ pub(crate) fn span(text: &str) -> Result<Span, String> {
     Value::read(text)
 }
 
-pub(super) fn node(text: &str) -> Result<NodeId, String> {
+pub(crate) fn node(text: &str) -> Result<NodeId, String> {
     let id = text.strip_prefix('n').and_then(|digits| digits.parse().ok());
     id.map(NodeId).ok_or_else(|| format!("\"{text}\" is not a node, such as n0"))
 }
@@ -346,7 +346,7 @@ pub(super) fn kind(text: &str) -> Result<MessageKind, String> {
     found.map(|(kind, _)| *kind).ok_or_else(|| unknown("kind of message", text, names.map(|(_, name)| *name)))
 }
 
-pub(super) fn view(text: &str) -> Result<View, String> {
+pub(crate) fn view(text: &str) -> Result<View, String> {
     let (epoch, within) = text.split_once(':').unwrap_or(("0", text));
     let parts = within.split_once('.').and_then(|(round, owner)| {
         let (epoch, round): (u32, u64) = (epoch.parse().ok()?, round.parse().ok()?);

@@ -67,6 +67,7 @@ at 21ms change leader quorum=fixed:2 window=4 lease=300ms/500ppm
 at 22ms change n1 lease=off
 at 22ms change n1 window=3 level=2
 at 23ms replace n0 for=10ms times=3 gap=10ms
+at 24ms members n0 n2 for=1ms times=3 gap=10ms
 at 20ms slow n3 disk 40ms for=2s
 at 20ms slow leader links 4ms
 at 80ms heal
@@ -145,9 +146,9 @@ fn misspelt_words_are_refused_with_their_line_and_a_suggestion() {
     refused(
         "cluster application=none",
         "line 2: unknown key \"application\"; there are nodes, quorum, window, index_exclusivity, \
-         implicit_commit, clients, told, lease, session_ttl, history_bytes, restored, upgrades, client_retry, \
-         client_deadline, before_force, heartbeat, election_timeout, max_batch, max_batch_bytes, batch_interval, \
-         explicit_commit, thrifty, delegate, participant, participant_read, queue_max, reads_max, \
+         implicit_commit, clients, told, lease, session_ttl, history_bytes, spares, restored, upgrades, \
+         client_retry, client_deadline, before_force, heartbeat, election_timeout, max_batch, max_batch_bytes, \
+         batch_interval, explicit_commit, thrifty, delegate, participant, participant_read, queue_max, reads_max, \
          snapshot_interval, snapshot_growth, length, length_bytes, snapshot_block, segment_bytes, segment_records, \
          seal, seal_idle",
     );

@@ -198,7 +198,7 @@ impl Narrator {
             }
             Note::SteppedDown { view, why } => format!("{node} gives up view {view}: {}.", given_up(*why)),
             Note::Entered { epoch, first } => {
-                format!("{node} votes in epoch {epoch} from now on, which decides index {first} and later ones.")
+                format!("{node} enters epoch {epoch}, which decides index {first} and later ones.")
             }
             Note::Installed { index, .. } => format!("{node} installs a snapshot up to index {index}."),
             Note::SnapshotLost { index } => format!("{node} finds its snapshot of index {index} damaged."),

@@ -1,5 +1,6 @@
 //! The parameters of a measured run: the cluster, its conditions, and the fault.
 
+use crate::world::addresses_of;
 use ios_core::{
     configuration::{Configuration, ConfigurationDraft, ConfigurationError},
     ids::NodeId,
@@ -215,12 +216,12 @@ impl Setup {
     pub fn options(&self) -> Options {
         let (segment_bytes, segment_records) = self.conditions.segment;
         let journal = JournalOptions { segment_bytes, segment_records, ..JournalOptions::default() };
-        let client_addresses = (0..self.nodes).map(|id| (NodeId(id), NodeId(id).to_string())).collect();
+        let addresses = (0..self.nodes).map(NodeId).map(|id| (id, addresses_of(id))).collect();
         let mut options = Options {
             max_batch: self.conditions.batch,
             snapshot_interval: self.conditions.snapshot_interval,
             journal,
-            client_addresses,
+            addresses,
             ..Options::default()
         };
         (self.mode.set)(&mut options);

@@ -201,7 +201,7 @@ impl World {
         let latest = latest.map(|(_, node)| (node.epoch(), node.configuration().clone()));
         let epoch = latest.as_ref().map_or(before, |(epoch, _)| *epoch);
         // A new disk follows nobody until it has its vote.
-        let is_behind = |node: &Node<AnyService>| node.epoch() < epoch || node.status().role == "learner";
+        let is_behind = |node: &Node<AnyService>| node.epoch() < epoch || !node.votes();
         let behind = running().filter(|(_, node)| latest.is_some() || is_behind(node));
         for id in behind.map(|(id, _)| id).collect::<NodeSet>().iter() {
             self.availability.disturb(id, now);
@@ -226,7 +226,8 @@ impl World {
         let options = &self.scenario.cluster.options;
         let arriving = REPEATED.min(u64::from(self.scenario.network.queue));
         let repeats = options.heartbeat.times(2).times(configuration.window() / arriving);
-        let larger = configuration.quorums().smallest_phase2_quorum().saturating_sub(self.processes.len() / 2 + 1);
+        let majority = configuration.members().len() / 2 + 1;
+        let larger = configuration.quorums().smallest_phase2_quorum().saturating_sub(majority);
         options.election_timeout.times((4 + larger as u64) * 2) + lease + repeats
     }
 

@@ -86,6 +86,7 @@ impl World {
         let seed = self.choose.u64(Stream::Endpoint, &[u64::from(name), u64::from(life)]);
         let Cluster { nodes, known_members, .. } = self.scenario.cluster;
         let ring = (0..nodes).map(|place| NodeId((place + name) % nodes));
+        let ring = ring.filter(|node| !self.processes[usize::from(node.0)].is_spare);
         let core = self.budget.core();
         let known = |node: &NodeId| known_members >= nodes || core == NodeSet::EMPTY || core.contains(*node);
         let members: Vec<NodeId> = ring.filter(known).take(usize::from(known_members)).collect();
@@ -210,6 +211,7 @@ impl World {
         if self.listener.is_some() {
             self.trace(TraceEvent::Called { client: client.0, node });
         }
+        let node = self.machine_at(node);
         let process = &self.processes[usize::from(node.0)];
         let silent = !process.runs() && process.powerless;
         if silent || self.network.is_blocked(end, node.0) || self.network.is_blocked(node.0, end) {
@@ -579,6 +581,7 @@ impl World {
         let life = self.clients[usize::from(name)].life + 1;
         let (machine, members) = self.new_client(name, life);
         let client = &mut self.clients[usize::from(name)];
+        client.calls.resize(client.calls.len().max(members.len()), Call::default());
         (client.life, client.machine, client.members, client.paused) = (life, machine, members, false);
         client.watches.clear();
         self.end_claims(name);

@@ -439,7 +439,8 @@ impl World {
             self.queue.put(now + BLOCKED_PAUSE, Class::Ready, Item::DiskDone { node: (id, life), op });
             return;
         }
-        let (action, next, error) = if let Some(back) = process.impairment.failing.take() {
+        let may_fail = |_: &mut _| !process.disk.is_read(op) || self.budget.lose_snapshot(id);
+        let (action, next, error) = if let Some(back) = process.impairment.failing.take_if(may_fail) {
             let (action, next) = process.disk.fail(op);
             // A failed read does not stop the node.
             if !matches!(action, DiskAction::Read { .. }) {
@@ -513,6 +514,7 @@ impl World {
             (Fault::Refused { why: LinkRefusal::Taken(_), .. }, _) if self.has_joined(id) => {
                 self.stop(id, false, Some(Span::millis(100)));
             }
+            (Fault::Removed { epoch }, _) => self.leave(id, *epoch),
             // Nothing shows a leader which side is wrong, unless a majority agrees with it.
             (Fault::State { .. }, _) if self.leads_miscounting(id) => {
                 self.stop(id, false, Some(Span::millis(10)));

@@ -41,12 +41,17 @@
 //!    that it is outdated and never votes again, so it is a disk of rule 4. It must not form a phase 1 quorum alone,
 //!    because then it would not ask any peer before it serves a read.
 //!
+//! 7. *Other members only if the rules above hold for them.* The core, and its clean disks, contain both quorums of
+//!    every configuration that an operator asks for. A configuration stops to count when one of its members has left,
+//!    because then a phase 2 quorum of a later one holds everything that it has decided.
+//!
 //! Bytes overwritten by a misdirected write count as damaged. Unreadable damage covers whole sectors with everything in
 //! them. A file with a record that has no slot, or a blank one, is therefore exempt from it.
 //!
 //! A whole log file may rot under rule 2 alone, whatever its contents: without a header it cannot be mistaken for a
 //! shorter file. A snapshot may also rot under rule 2 alone: the identity still names it, so a node that cannot read it
-//! knows what it lost.
+//! knows what it lost. A failed read of a snapshot counts as such damage, because the node then writes the file anew,
+//! and a crash meanwhile leaves it incomplete.
 //!
 //! A run *beyond* these limits (`disk beyond=on`) keeps rule 1 only. All damage is still detectable, so nothing false
 //! may be served, but nodes may refuse to start and the cluster may stand still for ever.
@@ -54,7 +59,10 @@
 //! Rot affects durable bytes only. Crashes decide about data in the page cache.
 
 use super::faults::{Damage, RotPart};
-use crate::choice::{Chooser, Stream};
+use crate::{
+    choice::{Chooser, Stream},
+    scenario::{Action, Scenario},
+};
 use ios_core::{
     configuration::Configuration,
     ids::{Digest, Index, NodeId, NodeSet, View},
@@ -73,7 +81,11 @@ const IDENTITY_SLOTS: u64 = 6;
 pub struct FaultBudget {
     /// One with each quorum system that the cluster may have.
     configurations: Vec<Configuration>,
+    /// Whether the configuration may change.
+    changes: bool,
+    /// The machines of the core that have a disk of the cluster, and all of them.
     core: NodeSet,
+    healing: NodeSet,
     /// Nodes with a damaged disk that is not repaired.
     spent: NodeSet,
     /// Those of them whose disk was damaged after their latest start, so that they do not know it yet.
@@ -140,18 +152,48 @@ pub fn spares_somebody(configuration: &Configuration, liars: NodeSet) -> bool {
 }
 
 impl FaultBudget {
-    /// Resets to empty disks. `core` are the nodes that must complete everything in the liveness phase; if it is empty,
-    /// all nodes. Without `charts` nothing may rot, and the positions of records are not tracked. With `beyond`, rules
-    /// 2 and 3 are off.
-    pub fn reset(&mut self, configurations: Vec<Configuration>, core: NodeSet, charts: bool, seal: Seal, beyond: bool) {
-        (self.charts, self.eager, self.beyond) = (charts, seal == Seal::Eager, beyond);
-        let members: NodeSet = configurations[0].members().iter().copied().collect();
-        self.core = if core.is_empty() { members } else { core };
-        self.configurations = configurations;
-        (self.spent, self.liars) = (NodeSet::EMPTY, NodeSet::EMPTY);
-        (self.unnoticed, self.repaired) = (NodeSet::EMPTY, NodeSet::EMPTY);
-        self.disks.clear();
-        self.disks.resize_with(members.len(), DiskState::default);
+    /// Resets to the empty disks of a scenario.
+    pub fn reset(&mut self, scenario: &Scenario) {
+        let charts = scenario.plan.iter().any(|line| matches!(line.action, Action::Rot(_)));
+        let eager = scenario.cluster.options.journal.seal == Seal::Eager;
+        let configurations = scenario.configurations().expect("the scenario has been checked");
+        let (machines, core) = (scenario.cluster.members(), scenario.core());
+        let healing: NodeSet = if core.is_empty() { &machines } else { &core }.iter().copied().collect();
+        let founders = configurations[0].quorums().members();
+        let disks = machines.iter().map(|id| DiskState { wiped: !founders.contains(*id), ..DiskState::default() });
+        *self = Self {
+            changes: configurations.len() > 1,
+            configurations,
+            core: healing.intersection(founders),
+            healing,
+            disks: disks.collect(),
+            charts,
+            eager,
+            beyond: scenario.disk.beyond,
+            ..Self::default()
+        };
+    }
+
+    /// Applies rule 7 to a configuration that an operator wants. From now on the other rules take it into account.
+    pub fn admit(&mut self, configuration: Configuration) -> bool {
+        let quorums = configuration.quorums();
+        if self.configurations.iter().any(|known| known.quorums() == quorums) {
+            return true;
+        }
+        let clean = if self.beyond { self.core } else { self.core.difference(self.spent) };
+        let is_admitted = quorums.has_phase1_quorum(clean)
+            && quorums.has_phase2_quorum(clean)
+            && spares_somebody(&configuration, self.liars);
+        if is_admitted {
+            self.configurations.push(configuration);
+        }
+        is_admitted
+    }
+
+    /// Notes that a removed member has stopped.
+    pub fn removed(&mut self, id: NodeId) {
+        self.core.remove(id);
+        self.configurations.retain(|configuration| !configuration.members().contains(&id));
     }
 
     /// Whether these nodes contain a phase 1 quorum under every configuration.
@@ -262,13 +304,23 @@ impl FaultBudget {
         self.unnoticed.insert(id);
     }
 
+    /// Applies rule 2 to a read of the snapshot that is about to fail, and counts the disk as damaged if it may.
+    pub fn lose_snapshot(&mut self, id: NodeId) -> bool {
+        let may = self.leaves_a_clean_quorum(id);
+        if may {
+            self.spend(id);
+        }
+        may
+    }
+
     /// Applies rule 4 of the budget.
     pub fn may_wipe(&self, id: NodeId, founded: bool) -> bool {
         self.beyond || founded && !self.core.contains(id)
     }
 
-    /// Notes that an empty disk joins in place of another one.
+    /// Notes that an empty disk joins the cluster.
     pub fn joins(&mut self, id: NodeId) {
+        self.core = self.core.with(id).intersection(self.healing);
         self.disks[usize::from(id.0)] = DiskState::default();
         self.spend(id);
     }
@@ -339,8 +391,7 @@ impl FaultBudget {
             return true;
         }
         let clean = self.core.difference(self.spent.with(id));
-        let changes = self.configurations.len() > 1;
-        self.has_phase1_quorum(clean) && (!changes || self.has_phase2_quorum(clean))
+        self.has_phase1_quorum(clean) && (!self.changes || self.has_phase2_quorum(clean))
     }
 
     /// Finds the bytes to damage for a plan line, if there are any and the rules allow it.

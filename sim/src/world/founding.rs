@@ -16,8 +16,10 @@ impl World {
         let state = self.scenario.cluster.restored.then(|| self.backup(configuration));
         for place in 0..self.processes.len() {
             let id = self.processes[place].id;
-            let actions = self.formatting(id, configuration, state.as_ref());
+            let is_spare = !configuration.members().contains(&id);
+            let actions = if is_spare { Vec::new() } else { self.formatting(id, configuration, state.as_ref()) };
             let process = &mut self.processes[place];
+            process.is_spare = is_spare;
             for action in actions {
                 self.budget.durable(id, &action);
                 process.disk.apply_now(action);

@@ -92,6 +92,7 @@ use ios_core::{
     client::ClientOutput,
     ids::{Index, NodeId, NodeSet},
     interface::Output,
+    membership::Addresses,
     recover::Recovery,
     time::Time,
     wire::Encoder,
@@ -314,14 +315,11 @@ impl World {
         let configuration = self.scenario.cluster.configuration().expect("the scenario has been checked");
         let mut options = self.scenario.cluster.options.clone();
         // In the simulator, the address of a member is its name.
-        options.client_addresses = configuration.members().iter().map(|node| (*node, node.to_string())).collect();
+        options.addresses = self.scenario.cluster.members().into_iter().map(|id| (id, addresses_of(id))).collect();
         options.launch = Some(Box::default());
-        self.ghost = Some(Ghost::new(&configuration, &options, fastest(&self.scenario)));
-        let rots = self.scenario.plan.iter().any(|line| matches!(line.action, Action::Rot(_)));
-        let beyond = self.scenario.disk.beyond;
-        let seal = options.journal.seal;
-        let configurations = self.scenario.configurations().expect("the scenario has been checked");
-        self.budget.reset(configurations, self.scenario.core().into_iter().collect(), rots, seal, beyond);
+        let machines = self.scenario.cluster.nodes;
+        self.ghost = Some(Ghost::new(&configuration, machines, &options, fastest(&self.scenario)));
+        self.budget.reset(&self.scenario);
         self.format(&configuration);
         self.config = Some(NodeConfig { node: NodeId(0), configuration, options });
         for (place, line) in self.scenario.plan.iter().enumerate() {
@@ -329,7 +327,7 @@ impl World {
                 self.queue.put(at, Class::Ready, Item::Line { line: place, it: None });
             }
         }
-        for process in &self.processes {
+        for process in self.processes.iter().filter(|process| !process.is_spare) {
             let start = self.choose.between(0, 10_000_000, Stream::Start, &[u64::from(process.id.0)]);
             self.queue.put(Time(start), Class::Ready, Item::Start { node: process.id, life: 0 });
         }
@@ -413,6 +411,11 @@ impl World {
         }
         outcome
     }
+}
+
+/// In the simulator, the address of a member is its name.
+pub(crate) fn addresses_of(id: NodeId) -> Addresses {
+    Addresses { client: Some(id.to_string()), ..Addresses::default() }
 }
 
 /// The largest rate error of any fast clock in the scenario, in parts per million.

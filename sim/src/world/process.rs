@@ -66,6 +66,8 @@ pub struct Process {
     pub copied: Option<Incarnation>,
     /// Whether its disk is in the latest state or an old copy.
     pub disk_version: DiskVersion,
+    /// Whether the cluster has no use for its disk: it has none yet, or its member was removed and has stopped.
+    pub is_spare: bool,
 }
 
 /// The effects of faults on a member, apart from those on its node.
@@ -109,6 +111,7 @@ impl Process {
             met: vec![Incarnation::default(); peers],
             copied: None,
             disk_version: DiskVersion::Current,
+            is_spare: false,
         }
     }
 

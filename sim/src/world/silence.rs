@@ -5,7 +5,7 @@
 //! lose another member then. So nothing is written until
 //! - a leader has opened its window,
 //! - all core members have the same commit index and have executed everything up to it,
-//! - all of them vote in the last epoch,
+//! - all of them have entered the last epoch, and those that were removed have stopped,
 //! - no core member has an incomplete log or an unreadable record, and
 //! - every session and lease has expired, unless that takes longer than a part of the phase.
 //!
@@ -63,7 +63,8 @@ impl World {
             let Some(node) = &self.processes[usize::from(id.0)].node else { return Some(format!("{id} is down")) };
             let Status { commit_index, applied, sessions, unknown, log_incomplete, .. } = node.status();
             let common = *first.get_or_insert(commit_index);
-            let why = if log_incomplete {
+            // A leader proposes entries for the repair of a log only if its disk votes.
+            let why = if log_incomplete && node.votes() {
                 "has an incomplete log".to_string()
             } else if unknown > 0 {
                 format!("has {unknown} unreadable records")
@@ -71,9 +72,11 @@ impl World {
                 format!("has executed up to {applied} of {commit_index}")
             } else if hears_leader && node.epoch() != last_epoch {
                 format!("is in epoch {} of {last_epoch}", node.epoch())
+            } else if hears_leader && self.ghost.as_ref().is_some_and(|ghost| ghost.is_removed(id)) {
+                "was removed, and still runs".to_string()
             } else if hears_leader && commit_index != common {
                 format!("has commit index {commit_index}, another member {common}")
-            } else if hears_leader && sessions > 0 && self.must_expire(self.scenario.cluster.session_ttl) {
+            } else if hears_leader && sessions > 0 && self.must_expire(node.configuration().session_ttl()) {
                 format!("still has {sessions} sessions")
             } else if hears_leader && node.service().next_expiry().is_some() && self.must_expire(LEASE_MAX) {
                 "still has leases".to_string()

@@ -349,8 +349,9 @@ fn a_core_that_does_not_repair_itself_without_traffic_is_found() {
     };
     assert!(silent(|_| {}).0);
     assert_eq!(silent(lose_one), (false, Some(Oracle::Liveness)));
-    // The sessions are open for a minute. With a shorter time to live they would have to be gone.
-    let (repaired, found) = silent(|world| world.scenario.cluster.session_ttl = Span::secs(1));
+    // The sessions are open for a minute. After a longer silence they would have to be gone.
+    let (repaired, found) =
+        silent(|world| world.scenario.liveness = Liveness::Core { nodes: Vec::new(), within: Span::secs(3600) });
     assert_eq!((repaired, found), (false, Some(Oracle::Liveness)));
 }
 
@@ -509,17 +510,18 @@ fn a_value_that_nobody_wrote_is_found_when_the_run_is_judged() {
 fn a_band_of_seeds_injects_every_kind_of_fault() {
     let mut counters = crate::outcome::Counters::default();
     let mut world = World::default();
-    for seed in 0..500 {
+    let mut never = Vec::new();
+    for seed in 0..2000 {
         let outcome = world.run(&generate(Profile::Swarm, seed));
         assert_eq!(outcome.violation, None, "seed {seed}");
         counters.merge(&outcome.counters);
+        let faults = counters.iter().filter(|(counter, _)| counter.kind() == crate::outcome::CounterKind::Fault);
+        never = faults.filter(|(_, count)| *count == 0).map(|(counter, _)| counter.name()).collect();
+        if never.is_empty() {
+            return;
+        }
     }
-    let never: Vec<_> = counters
-        .iter()
-        .filter(|(counter, count)| counter.kind() == crate::outcome::CounterKind::Fault && *count == 0)
-        .map(|(counter, _)| counter.name())
-        .collect();
-    assert!(never.is_empty(), "never injected: {never:?}");
+    panic!("never injected: {never:?}");
 }
 
 /// Covers every pair of quorum sizes whose quorums intersect, for one to seven members, each under a swarm plan for
@@ -531,7 +533,9 @@ fn every_legal_pair_of_quorum_sizes_survives_a_swarm_of_faults() {
     for nodes in 1..=7_u8 {
         let pairs = (1..=nodes).flat_map(|q2| (nodes + 1 - q2..=nodes).map(move |q1| (q2, q1)));
         for (q2, q1) in pairs {
-            let mut scenario = seeds.find(|scenario| scenario.cluster.nodes == nodes).expect("seeds do not end");
+            let mut scenario = seeds
+                .find(|scenario| (scenario.cluster.nodes, scenario.cluster.spares) == (nodes, 0))
+                .expect("seeds do not end");
             let (replication, recovery) = (u32::from(q2), u32::from(q1));
             scenario.cluster.quorum =
                 QuorumSpec::Weighted { weights: vec![1; usize::from(nodes)], phase2: replication, phase1: recovery };

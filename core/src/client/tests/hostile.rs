@@ -343,6 +343,8 @@ impl World {
             | ClientRequest::Configuration { .. }
             | ClientRequest::Change { .. }
             | ClientRequest::Voters { .. }
+            | ClientRequest::Roster { .. }
+            | ClientRequest::ChangeMembers { .. }
             | ClientRequest::ChangeVoters { .. }
             | ClientRequest::Watch { .. }
             | ClientRequest::WatchCredit { .. }

@@ -335,6 +335,8 @@ fn text(output: &ClientOutput) -> String {
             ClientRequest::Snapshot { .. }
             | ClientRequest::SnapshotBlock { .. }
             | ClientRequest::Voters { .. }
+            | ClientRequest::Roster { .. }
+            | ClientRequest::ChangeMembers { .. }
             | ClientRequest::ChangeVoters { .. } => unreachable!("only operators ask for that"),
         },
         ClientOutput::Learned { endpoint, address } => format!("{endpoint} is at {address}"),

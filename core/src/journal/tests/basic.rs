@@ -116,7 +116,8 @@ fn without_persistence_nothing_is_written_and_everything_counts_as_durable() {
     bench.flush();
     assert!(bench.pending.is_empty() && bench.journal.deadline().is_none());
     assert_eq!(bench.journal.identity().promised, view(3));
-    let entered = Entered { first: Index(9), draft: ConfigurationDraft::default(), disks: vec![DiskNonce(1)] };
+    let entered =
+        Entered { first: Index(9), draft: ConfigurationDraft::default(), disks: vec![DiskNonce(1)], is_removed: false };
     bench.journal.enter(View::first_of(Epoch(1)), entered);
     assert!(bench.journal.covers(bench.journal.ticket()));
     assert_eq!(Bench::open(bench.disk, &options).recovered.entries, []);

@@ -45,6 +45,7 @@ pub use table::{KEPT_BYTES_MAX, SESSIONS_MAX};
 use super::{ANTICIPATED_MAX, Access, Applied, Service, capture::Captured, hash_words, word_bytes};
 use crate::{
     batch::{Batch, Command},
+    configuration::{Configuration, ConfigurationHistory},
     ids::{Index, Revision, Sequence, SessionId},
     interface::{Note, Output},
     message::Refusal,
@@ -149,6 +150,21 @@ impl<S: Service> Machine<S> {
             log_time: Time::ZERO,
             counting: Counting::ZERO,
             capture: Stage::Idle,
+        }
+    }
+
+    /// Takes the replicated settings for the next batches.
+    pub(crate) fn configure(&mut self, configuration: &Configuration) {
+        self.sessions.set_ttl(configuration.session_ttl());
+        self.service.configure(configuration);
+    }
+
+    /// Adds the batch that was applied last to `history`, and takes the settings of an epoch that begins after it.
+    #[inline]
+    pub(crate) fn follow(&mut self, history: &mut ConfigurationHistory, batch: &Batch) {
+        history.see(self.applied, batch);
+        if let Some(configuration) = history.beginning_after(self.applied) {
+            self.configure(configuration);
         }
     }
 

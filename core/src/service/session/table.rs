@@ -79,6 +79,12 @@ impl Sessions {
         Self { ttl, open: BTreeMap::new(), due: BTreeSet::new(), sum: 0, kept_bytes: 0, capture: None }
     }
 
+    /// The times in `due` are lower bounds, so they stay valid as long as the lifetime grows.
+    pub fn set_ttl(&mut self, ttl: Span) {
+        assert!(ttl >= self.ttl || self.open.is_empty(), "the lifetime of open sessions only grows");
+        self.ttl = ttl;
+    }
+
     pub fn ttl(&self) -> Span {
         self.ttl
     }

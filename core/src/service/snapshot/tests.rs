@@ -17,8 +17,8 @@ use rand_chacha::{
     rand_core::{RngCore, SeedableRng},
 };
 
-fn stamp(time: u64) -> Stamp {
-    Stamp { time: Time(time), view: View { round: 1, node: NodeId(1) }, since: Index::ZERO }
+fn stamp(millis: u64) -> Stamp {
+    Stamp { time: Time::ZERO + Span::millis(millis), view: View { round: 1, node: NodeId(1) }, since: Index::ZERO }
 }
 
 /// A machine with random batches.
@@ -32,9 +32,10 @@ struct Load<S> {
 
 impl<S: Service> Load<S> {
     fn new(service: S, seed: u64) -> Self {
-        let configuration = Configuration::new(ConfigurationDraft::default()).unwrap();
+        let draft = ConfigurationDraft { session_ttl: Span::millis(500), ..ConfigurationDraft::default() };
+        let configuration = Configuration::new(draft).unwrap();
         Self {
-            machine: Machine::new(service, Span(500)),
+            machine: Machine::new(service, configuration.session_ttl()),
             history: ConfigurationHistory::new(configuration),
             rng: ChaCha8Rng::seed_from_u64(seed),
             sessions: vec![],
@@ -193,10 +194,12 @@ fn a_snapshot_holds_the_configuration_of_its_index_and_the_next_one() {
     let mut load = Load::new(Store::default(), 5);
     load.apply();
     let (index, state_hash) = (load.machine.applied(), load.machine.state_hash());
-    let genesis = Configuration::new(ConfigurationDraft::default()).unwrap();
-    for (at, epoch, disks) in [(1, 1, vec![]), (70, 2, vec![DiskNonce(1)]), (140, 3, vec![]), (210, 4, vec![])] {
-        let draft = ConfigurationDraft { window: 60, ..Default::default() };
-        load.history.see(Index(at), &Batch::change(&Change { epoch: Epoch(epoch), draft, disks }));
+    let genesis = load.history.latest().clone();
+    for (at, epoch, level) in [(1, 1, 1), (70, 2, 2), (140, 3, 1), (210, 4, 3), (280, 5, 1)] {
+        let draft = ConfigurationDraft { window: 60, ..genesis.draft().clone() };
+        let change =
+            Change { epoch: Epoch(epoch), draft, disks: vec![DiskNonce(1)], addresses: vec![Default::default()] };
+        load.history.see(Index(at), &Batch::change(&change.at_level(level)));
         let whole = load.snapshot(1 << 20, 0);
         let mut restorer = Restorer::begin(&load.machine, &genesis);
         let restored = restorer.take(&whole[0]).and_then(|()| restorer.finish(index, state_hash));
@@ -204,7 +207,7 @@ fn a_snapshot_holds_the_configuration_of_its_index_and_the_next_one() {
     }
     assert_eq!(load.history.parts().len(), 2);
     let whole = load.snapshot(1 << 20, 0);
-    let other = Configuration::new(ConfigurationDraft { history_bytes: 1, ..Default::default() }).unwrap();
+    let other = Configuration::new(ConfigurationDraft { application: "dummy".into(), ..Default::default() }).unwrap();
     assert_eq!(Restorer::begin(&load.machine, &other).take(&whole[0]), Err(BadSnapshot), "of another cluster");
 }
 

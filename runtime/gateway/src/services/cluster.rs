@@ -1,9 +1,19 @@
-//! The service `Cluster`. The members are those of the configuration, and cannot be changed yet.
+//! The service `Cluster`. Unlike in etcd, a new member is started first and added afterwards: until then it is a
+//! learner, which the configuration does not list.
 
 use crate::{
-    calls::{Addresses, Call, Member},
-    error::Error,
-    messages::etcdserverpb::{self, MemberListRequest, MemberListResponse},
+    calls::{Call, Member},
+    error::{self, Code, Error},
+    messages::etcdserverpb::{
+        self, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest,
+        MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse,
+        ResponseHeader,
+    },
+};
+use ios_core::{
+    ids::{NodeId, NodeSet},
+    membership::{Addresses, Disk, Edit, Roster},
+    message::{ClientRequest, ClientResponse, Refusal, is_address},
 };
 
 pub async fn members(call: &Call, list: MemberListRequest) -> Result<MemberListResponse, Error> {
@@ -11,16 +21,109 @@ pub async fn members(call: &Call, list: MemberListRequest) -> Result<MemberListR
         true => call.current_revision().await?,
         false => call.member(|member| member.status.revision),
     };
-    let members = call.addresses(|all| all.iter().map(member).collect());
-    Ok(MemberListResponse { header: call.header(revision), members })
+    Ok(MemberListResponse { header: call.header(revision), members: listed(call, &roster(call).await?) })
 }
 
-fn member(addresses: &Addresses) -> etcdserverpb::Member {
-    etcdserverpb::Member {
-        id: Member::id_of(addresses.node),
-        name: addresses.node.to_string(),
-        peer_ur_ls: vec![format!("http://{}", addresses.peer)],
-        client_ur_ls: addresses.etcd.iter().cloned().collect(),
-        is_learner: false,
+/// Gives a vote to the learner with this peer address. As a learner, it is added already.
+pub async fn add(call: &Call, add: MemberAddRequest) -> Result<MemberAddResponse, Error> {
+    let (peer, mut roster) = (peer_address(&add.peer_ur_ls)?, roster(call).await?);
+    let has_it = |(_, disk): &(&NodeId, &Disk)| disk.addresses.peer.as_ref() == Some(&peer);
+    if roster.voters.iter().any(|voter| has_it(&voter)) {
+        return Err(error::PEER_URL_EXISTS);
     }
+    let id = newcomers(&roster).find(has_it).map(|(id, _)| *id).ok_or_else(|| not_joined(&roster, &peer))?;
+    if !add.is_learner {
+        roster = change(call, Edit { add: NodeSet::only(id), ..Edit::default() }).await?;
+    }
+    let members = listed(call, &roster);
+    let member = members.iter().find(|member| member.id == Member::id_of(id)).cloned();
+    Ok(MemberAddResponse { header: header(call), member, members })
+}
+
+pub async fn promote(call: &Call, promote: MemberPromoteRequest) -> Result<MemberPromoteResponse, Error> {
+    let roster = roster(call).await?;
+    let Some((id, _)) = newcomers(&roster).find(|(id, _)| Member::id_of(**id) == promote.id) else {
+        return Err(voter(&roster, promote.id).map_or(error::MEMBER_NOT_FOUND, |_| error::NOT_LEARNER));
+    };
+    let roster = change(call, Edit { add: NodeSet::only(*id), ..Edit::default() }).await?;
+    Ok(MemberPromoteResponse { header: header(call), members: listed(call, &roster) })
+}
+
+pub async fn remove(call: &Call, remove: MemberRemoveRequest) -> Result<MemberRemoveResponse, Error> {
+    let id = voter(&roster(call).await?, remove.id)?;
+    let roster = change(call, Edit { remove: NodeSet::only(id), ..Edit::default() }).await?;
+    Ok(MemberRemoveResponse { header: header(call), members: listed(call, &roster) })
+}
+
+pub async fn update(call: &Call, update: MemberUpdateRequest) -> Result<MemberUpdateResponse, Error> {
+    let addresses = Addresses { peer: Some(peer_address(&update.peer_ur_ls)?), ..Addresses::default() };
+    let id = voter(&roster(call).await?, update.id)?;
+    let roster = change(call, Edit { moves: [(id, addresses)].into(), ..Edit::default() }).await?;
+    Ok(MemberUpdateResponse { header: header(call), members: listed(call, &roster) })
+}
+
+fn header(call: &Call) -> Option<ResponseHeader> {
+    call.header(call.member(|member| member.status.revision))
+}
+
+/// The roster of this member.
+async fn roster(call: &Call) -> Result<Roster, Error> {
+    roster_in(call.ask(|tag| ClientRequest::Roster { tag }).await?)
+}
+
+/// Changes the configuration. Returns the leader's roster after that.
+async fn change(call: &Call, edit: Edit) -> Result<Roster, Error> {
+    roster_in(call.edit(edit).await?)
+}
+
+fn roster_in(response: ClientResponse) -> Result<Roster, Error> {
+    match response {
+        ClientResponse::Roster { roster, .. } => Ok(*roster),
+        ClientResponse::Refused { refusal: Refusal::NoChange(why), .. } => {
+            Err(Error::with(Code::FailedPrecondition, why))
+        }
+        ClientResponse::Refused { refusal, .. } => Err(refusal.into()),
+        _ => Err(error::UNEXPECTED),
+    }
+}
+
+/// The learners that would be further members. The others wait for the votes of lost disks.
+fn newcomers(roster: &Roster) -> impl Iterator<Item = (&NodeId, &Disk)> {
+    roster.learners.iter().filter(|(id, _)| !roster.voters.contains_key(id))
+}
+
+/// The member that clients of etcd know by this id.
+fn voter(roster: &Roster, id: u64) -> Result<NodeId, Error> {
+    roster.voters.keys().copied().find(|node| Member::id_of(*node) == id).ok_or(error::MEMBER_NOT_FOUND)
+}
+
+fn listed(call: &Call, roster: &Roster) -> Vec<etcdserverpb::Member> {
+    let member = |(id, Disk { addresses, .. }): (&NodeId, &Disk)| etcdserverpb::Member {
+        id: Member::id_of(*id),
+        name: id.to_string(),
+        peer_ur_ls: addresses.peer.iter().map(|peer| format!("http://{peer}")).collect(),
+        client_ur_ls: addresses.etcd.iter().map(|etcd| format!("{}://{etcd}", call.scheme())).collect(),
+        is_learner: !roster.voters.contains_key(id),
+    };
+    roster.voters.iter().chain(newcomers(roster)).map(member).collect()
+}
+
+/// The `host:port` of the only URL. A member has one address for its peers.
+fn peer_address(urls: &[String]) -> Result<String, Error> {
+    let [url] = urls else { return Err(error::BAD_MEMBER_URLS) };
+    let address = url.split_once("://").map(|(_, address)| address.trim_end_matches('/'));
+    let has_port = |address: &&str| address.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+    address.filter(has_port).filter(|address| is_address(address)).map(str::to_owned).ok_or(error::BAD_MEMBER_URLS)
+}
+
+/// The error for a member that is to be added before it runs.
+fn not_joined(roster: &Roster, peer: &str) -> Error {
+    let id = roster.voters.keys().chain(roster.learners.keys()).max().map_or(0, |last| last.0 + 1);
+    let running = roster.voters.get(&roster.node).and_then(|disk| disk.addresses.client.as_deref());
+    let text = format!(
+        "no new member has joined with the peer address {peer}. Add a [[member]] with id = {id} and this address to \
+         its ios.toml, start it, and repeat this command: ios serve --id {id} --config ios.toml --data DIR --join {}",
+        running.unwrap_or("HOST:PORT")
+    );
+    Error::with(Code::FailedPrecondition, text)
 }

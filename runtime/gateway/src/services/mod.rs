@@ -55,6 +55,10 @@ pub(crate) fn find(path: &str) -> Option<fn(Call) -> Serving> {
         "/etcdserverpb.Lease/LeaseTimeToLive" => unary(leases::time_to_live),
         "/etcdserverpb.Lease/LeaseLeases" => unary(leases::list),
         "/etcdserverpb.Cluster/MemberList" => unary(cluster::members),
+        "/etcdserverpb.Cluster/MemberAdd" => unary(cluster::add),
+        "/etcdserverpb.Cluster/MemberRemove" => unary(cluster::remove),
+        "/etcdserverpb.Cluster/MemberUpdate" => unary(cluster::update),
+        "/etcdserverpb.Cluster/MemberPromote" => unary(cluster::promote),
         "/etcdserverpb.Maintenance/Status" => unary(maintenance::status),
         "/etcdserverpb.Maintenance/Alarm" => unary(maintenance::alarm),
         "/etcdserverpb.Maintenance/Defragment" => unary(maintenance::defragment),
@@ -77,7 +81,6 @@ pub(crate) fn find(path: &str) -> Option<fn(Call) -> Serving> {
 pub(crate) fn refusal(path: &str) -> Error {
     match path.rsplit_once('/') {
         Some(("/etcdserverpb.Auth", _)) => error::AUTH_NOT_ENABLED,
-        Some(("/etcdserverpb.Cluster", _)) => error::FIXED_MEMBERS,
         _ => error::UNKNOWN_METHOD,
     }
 }

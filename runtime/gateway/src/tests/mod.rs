@@ -6,12 +6,13 @@ mod kubernetes;
 mod leases;
 mod limits;
 mod locks;
+mod members;
 mod transactions;
 mod transport;
 mod watches;
 
 use crate::{
-    Action, Addresses, Gateway, Limits, Member,
+    Action, Gateway, Limits, Member,
     client::{self, CallError},
     messages::etcdserverpb::{PutRequest, PutResponse, RangeRequest, RangeResponse},
 };
@@ -20,6 +21,7 @@ use ios_core::{
     client::{Ask, Outcome, WhyNotDone},
     ids::{ClusterId, Incarnation, Index, NodeId, Revision, View},
     journal::SnapshotSeal,
+    membership::Roster,
     message::{ClientRequest, ClientResponse, DurableSnapshot, Refusal, RequestKey, Status},
     service::{
         Access, Applied, Service,
@@ -48,6 +50,7 @@ struct World {
     pub store: Store,
     pub now: Time,
     pub leader: Option<NodeId>,
+    roster: Roster,
     /// Requests of the store stay here while it is `stuck`.
     pub stuck: Option<Vec<Action>>,
     watches: BTreeMap<u64, Watched>,
@@ -63,18 +66,14 @@ type Failure = (i32, String);
 
 impl World {
     fn new() -> Self {
-        let addresses = |node: u8| Addresses {
-            node: NodeId(node),
-            peer: format!("h{node}:1"),
-            etcd: (node < 2).then(|| format!("http://h{node}:2379")),
-        };
-        let mut gateway = Gateway::new((0..3).map(addresses).collect(), Limits::default());
+        let mut gateway = Gateway::new("http", Limits::default());
         gateway.connect(CONNECTION);
         Self {
             gateway,
             store: Store::new(StoreLimits::default()),
             now: Time::ZERO + Span::secs(1),
             leader: Some(NodeId(1)),
+            roster: members::roster(),
             stuck: None,
             watches: BTreeMap::new(),
             snapshots_asked: 0,
@@ -186,6 +185,10 @@ impl World {
                 let payload = vec![number as u8; seal.bytes_of(number)].into();
                 self.gateway.respond(ClientResponse::SnapshotBlock { tag, payload });
             }
+            Action::Send(ClientRequest::Roster { tag }) => {
+                self.gateway.respond(ClientResponse::Roster { tag, roster: Box::new(self.roster.clone()) });
+            }
+            Action::Edit { tag, edit } => self.gateway.respond(members::edit(&mut self.roster, tag, &edit)),
             other => panic!("nobody asks for {other:?}"),
         }
     }
@@ -253,7 +256,7 @@ impl World {
 
     /// Starts again with a gateway that has these limits.
     fn limit(&mut self, limits: Limits) {
-        self.gateway = Gateway::new(Vec::new(), limits);
+        self.gateway = Gateway::new("http", limits);
         self.gateway.connect(CONNECTION);
     }
 

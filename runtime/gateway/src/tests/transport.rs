@@ -4,10 +4,9 @@ use super::{CONNECTION, World, bytes, failure};
 use crate::{
     backup::Head,
     messages::etcdserverpb::{
-        HashKvRequest, HashKvResponse, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
-        MoveLeaderRequest, MoveLeaderResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, SnapshotRequest,
-        SnapshotResponse, StatusRequest, StatusResponse, WatchCreateRequest, WatchRequest, WatchResponse,
-        watch_request::RequestUnion,
+        HashKvRequest, HashKvResponse, MemberAddRequest, MemberAddResponse, MoveLeaderRequest, MoveLeaderResponse,
+        PutRequest, PutResponse, RangeRequest, RangeResponse, SnapshotRequest, SnapshotResponse, StatusRequest,
+        StatusResponse, WatchCreateRequest, WatchRequest, WatchResponse, watch_request::RequestUnion,
     },
 };
 use ios_core::{
@@ -114,14 +113,8 @@ fn a_write_is_not_refused_after_it_was_sent() {
 }
 
 #[test]
-fn members_are_named_by_addresses_that_clients_can_reach() {
+fn the_leadership_moves_to_a_member_by_its_id() {
     let mut world = World::new();
-    let list = MemberListRequest { linearizable: true };
-    let members: MemberListResponse = world.call("/etcdserverpb.Cluster/MemberList", &list).unwrap();
-    let facts: Vec<_> =
-        members.members.iter().map(|member| (member.id, &member.name[..], &member.client_ur_ls)).collect();
-    assert_eq!(facts[0], (1, "n0", &vec!["http://h0:2379".to_owned()]));
-    assert_eq!(facts[2], (3, "n2", &vec![]));
     let status = |world: &mut World| {
         world.call::<StatusResponse>("/etcdserverpb.Maintenance/Status", &StatusRequest {}).unwrap()
     };
@@ -140,7 +133,6 @@ fn what_is_missing_says_so() {
     let mut world = World::new();
     let mut call = |path| world.call::<MemberAddResponse>(path, &MemberAddRequest::default()).unwrap_err();
     assert_eq!(call("/etcdserverpb.Auth/UserAdd"), (9, "etcdserver: authentication is not enabled".to_owned()));
-    assert_eq!(call("/etcdserverpb.Cluster/MemberAdd").0, 12);
     assert_eq!(call("/etcdserverpb.KV/Unheard").0, 12);
 }
 

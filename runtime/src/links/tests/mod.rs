@@ -427,10 +427,9 @@ fn invalid_connections_to_the_peer_port_are_closed() {
     run(&mut [&mut low, &mut high], &mut now, |sides| sides[0].links(1, true) == 1);
     let noise = [0x5a; 300];
     let no_hello = frame(&PeerMessage::PreVote { view: View::ZERO });
-    let (own, unknown) = (frame(&hello(NodeId(0))), frame(&hello(NodeId(9))));
-    let beyond = frame(&hello(NodeId(200)));
+    let (own, beyond) = (frame(&hello(NodeId(0))), frame(&hello(NodeId(200))));
     let request = frame(&ClientRequest::Hello { tag: 1 });
-    for bad in [&noise[..], &no_hello, &own, &unknown, &beyond, &request] {
+    for bad in [&noise[..], &no_hello, &own, &beyond, &request] {
         let mut socket = TcpStream::connect(low.peers.listener().local_addr().unwrap()).unwrap();
         socket.write_all(bad).unwrap();
         run(&mut [&mut low, &mut high], &mut now, |_| is_closed(&mut socket));
@@ -441,6 +440,24 @@ fn invalid_connections_to_the_peer_port_are_closed() {
     run(&mut [&mut low, &mut high], &mut now, |_| is_closed(&mut silent));
     assert_eq!((low.links(1, true), low.links(1, false)), (1, 0));
     assert!(low.inputs.iter().all(|input| !matches!(input, Input::Peer { from, .. } if *from != NodeId(1))));
+}
+
+#[test]
+fn only_a_few_peers_that_are_no_members_get_a_link() {
+    let (mut low, _) = pair();
+    let (mut now, mut sockets) = (Time(1), Vec::new());
+    for id in 10..19 {
+        let mut socket = TcpStream::connect(low.peers.listener().local_addr().unwrap()).unwrap();
+        socket.write_all(&frame(&hello(NodeId(id)))).unwrap();
+        let is_last = id == 18;
+        run(
+            &mut [&mut low],
+            &mut now,
+            |sides| if is_last { is_closed(&mut socket) } else { sides[0].links(id, true) == 1 },
+        );
+        sockets.push(socket);
+    }
+    assert_eq!(low.links(18, true), 0);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Tests of the rules about changes of the configuration.
 
 use super::*;
-use ios_core::{configuration::Change, journal::Entered};
+use ios_core::{configuration::Change, journal::Entered, membership::Addresses};
 
 fn disks() -> Vec<DiskNonce> {
     (0..3).map(DiskNonce).collect()
@@ -9,11 +9,16 @@ fn disks() -> Vec<DiskNonce> {
 
 /// n0 and n1 choose a change at index 1. The window is 2, so epoch 0 ends at index 2, which is chosen as well.
 fn changed() -> (Play, ConfigurationDraft) {
+    changed_by(|_| {})
+}
+
+fn changed_by(edit: impl FnOnce(&mut Change)) -> (Play, ConfigurationDraft) {
     let mut play = Play::led(N0, N1, 1);
     let genesis = play.ghost.log.epochs().of(Epoch::ZERO).unwrap().draft.clone();
     let draft = ConfigurationDraft { window: 1, ..genesis };
-    let change = Change { epoch: Epoch(1), draft: draft.clone(), disks: disks() };
-    let request = ClientRequest::ChangeVoters { tag: 1, change: Box::new(change.clone()) };
+    let mut change = Change { disks: disks(), ..Change::of_settings(Epoch(1), draft) };
+    edit(&mut change);
+    let request = ClientRequest::ChangeMembers { tag: 1, change: Box::new(change.clone()), force: false };
     play.ghost.asked(N0, ConnectionId(0), &request);
     let (view, index, digest) = (view(1, N0), Index(1), Batch::change(&change).digest());
     play.note(N0, Note::Proposed { view, index, digest, recovered: false });
@@ -22,11 +27,25 @@ fn changed() -> (Play, ConfigurationDraft) {
     }
     play.chooses(2, 2);
     play.fine();
-    (play, draft)
+    (play, change.draft)
+}
+
+#[test]
+fn a_member_leaves_only_without_a_vote_and_after_the_first_entry_of_the_new_members() {
+    for (node, text) in [(N0, "n0 leaves, and has a vote"), (N2, "n2 leaves before epoch 1 has chosen its first entry")]
+    {
+        let (mut play, _) = changed_by(|change| {
+            change.draft.members.pop();
+            change.disks.pop();
+            change.addresses = vec![Addresses::default(); 2];
+        });
+        play.ghost.leaves(play.now, node, Epoch(1));
+        play.found(Oracle::Epoch, text);
+    }
 }
 
 fn enters(play: &mut Play, node: NodeId, draft: ConfigurationDraft) {
-    let entered = Some(Box::new(Entered { first: Index(3), draft, disks: disks() }));
+    let entered = Some(Box::new(Entered { first: Index(3), draft, disks: disks(), is_removed: false }));
     let promised = View::first_of(Epoch(1));
     play.durable(node, Fact::Identity(Identity { entered, ..identity(node, promised, 1) }));
 }

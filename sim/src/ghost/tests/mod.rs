@@ -63,7 +63,10 @@ impl Play {
         };
         let configuration = Configuration::new(draft).unwrap();
         let options = Options { max_batch: 2, max_batch_bytes: 100, ..Options::default() };
-        let mut play = Play { ghost: Ghost::new(&configuration, &options, 1_000), now: Time::ZERO };
+        let mut play = Play {
+            ghost: Ghost::new(&configuration, configuration.members().len() as u8, &options, 1_000),
+            now: Time::ZERO,
+        };
         for node in [N0, N1, N2] {
             play.opens(node, View::ZERO, 1);
             play.identity(node, View::ZERO, 1);

@@ -1,6 +1,7 @@
 //! Tests of the fault budget: which damage it allows.
 
 use super::*;
+use crate::scenario::Liveness;
 use ios_core::{
     batch::Batch,
     configuration::ConfigurationDraft,
@@ -9,7 +10,7 @@ use ios_core::{
     journal::{self, Journal, Record},
     options::JournalOptions,
     quorum::QuorumSpec,
-    time::Time,
+    time::{Span, Time},
 };
 
 const N0: NodeId = NodeId(0);
@@ -21,9 +22,12 @@ fn configuration(quorum: QuorumSpec) -> Configuration {
 
 /// A fault budget in which every disk is formatted, and n0 has accepted a no-op at index 1, including its slot.
 fn budget(quorum: QuorumSpec, core: &[u8]) -> FaultBudget {
-    let configuration = configuration(quorum);
+    let configuration = configuration(quorum.clone());
     let mut budget = FaultBudget::default();
-    budget.reset(vec![configuration.clone()], core.iter().copied().map(NodeId).collect(), true, Seal::Lazy, false);
+    let mut scenario: Scenario = "ios-scenario 1\nat 1ms rot n0 body index=1 whole".parse().unwrap();
+    scenario.cluster.quorum = quorum;
+    scenario.liveness = Liveness::Core { nodes: core.iter().copied().map(NodeId).collect(), within: Span::secs(1) };
+    budget.reset(&scenario);
     for id in configuration.members().to_vec() {
         let mut disk = crate::world::disk::SimDisk::default();
         for action in journal::format(id, DiskNonce(u128::from(id.0) + 1), &configuration) {
@@ -83,6 +87,7 @@ fn under_changes_the_clean_disks_contain_a_phase_2_quorum() {
         let mut budget = budget(QuorumSpec::AllIn, &[]);
         if changes {
             budget.configurations.push(configuration(QuorumSpec::Majority));
+            budget.changes = true;
         }
         assert_eq!(try_rot(&mut budget, 0, RotPart::Body, Damage::Bit), damage);
     }

@@ -1,8 +1,7 @@
 //! Changes of the configuration, asked for by an operator.
 
-use super::{Change, Fault, Occurrence, Replace};
+use super::{Change, Fault, Occurrence};
 use crate::{
-    choice::Stream,
     outcome::Counter,
     scenario::{
         Action, Cluster, Scenario, Target,
@@ -11,49 +10,36 @@ use crate::{
         fields::Value,
         parse::{Words, unknown},
     },
-    world::{World, item::Item, lying_disk::DiskVersion, trace_event::FaultText},
+    world::World,
 };
 use ios_core::{
-    configuration::{self, Configuration, ConfigurationDraft, Lease},
+    configuration::{self, Configuration},
     ids::NodeId,
-    journal, level,
-    message::{ClientRequest, InForce, Voters},
-    quorum::QuorumSpec,
-    time::Span,
+    level,
+    membership::{Edit, Roster, Setting},
+    message::ClientRequest,
 };
 use std::fmt;
 
 /// The tag of all requests to change the configuration.
 const CHANGE: u64 = 9;
-/// How long a machine with an empty disk takes to start.
-const JOINS_AFTER: Span = Span::millis(10);
 
-/// `[quorum=SYSTEM] [window=N] [lease=LEASE|off] [level=N]`: the settings that a change sets. The others stay as they
-/// are.
+/// `KEY=VALUE ...`: the settings that a change sets, and the level that it has at least. The others stay as they are.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Settings {
-    pub quorum: Option<QuorumSpec>,
-    pub window: Option<u64>,
-    pub lease: Option<Option<Lease>>,
+    pub values: Vec<Setting>,
     pub level: Option<u32>,
 }
 
 impl Settings {
     /// The keys, spelled like those of the directive `cluster`.
-    const KEYS: [&'static str; 4] = ["quorum", "window", "lease", "level"];
-
-    fn apply(&self, draft: &mut ConfigurationDraft) {
-        if let Some(quorum) = &self.quorum {
-            draft.quorum = quorum.clone();
-        }
-        draft.window = self.window.unwrap_or(draft.window);
-        draft.lease = self.lease.unwrap_or(draft.lease);
-    }
+    const KEYS: [&'static str; 8] =
+        ["quorum", "window", "lease", "session_ttl", "history_bytes", "index_exclusivity", "implicit_commit", "level"];
 
     /// The configuration of a cluster that was founded with other settings.
     fn applied_to(&self, cluster: &Cluster) -> Result<Configuration, String> {
         let mut draft = cluster.configuration()?.draft().clone();
-        self.apply(&mut draft);
+        self.values.iter().for_each(|setting| setting.apply(&mut draft));
         Configuration::new(draft).map_err(|error| error.to_string())
     }
 }
@@ -62,28 +48,41 @@ impl Argument for Settings {
     fn read(rest: &mut Words<'_>) -> Result<Self, String> {
         let mut settings = Self::default();
         while let Some((key, value)) = rest.pair() {
-            match key {
-                "quorum" => settings.quorum = Some(Value::read(value)?),
-                "window" => settings.window = Some(Value::read(value)?),
-                "lease" => settings.lease = Some(Value::read(value)?),
-                "level" => settings.level = Some(Value::read(value)?),
+            settings.values.push(match key {
+                "quorum" => Setting::Quorum(Value::read(value)?),
+                "window" => Setting::Window(Value::read(value)?),
+                "lease" => Setting::Lease(Value::read(value)?),
+                "session_ttl" => Setting::SessionTtl(Value::read(value)?),
+                "history_bytes" => Setting::HistoryBytes(Value::read(value)?),
+                "index_exclusivity" => Setting::IndexExclusivity(Value::read(value)?),
+                "implicit_commit" => Setting::ImplicitCommit(Value::read(value)?),
+                "level" => {
+                    settings.level = Some(Value::read(value)?);
+                    continue;
+                }
                 other => return Err(unknown("key", other, Self::KEYS)),
-            }
+            });
         }
         Ok(settings)
     }
 
     fn write(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let quorum = self.quorum.as_ref().map(Value::write);
-        let (window, lease) = (self.window.as_ref().map(Value::write), self.lease.as_ref().map(Value::write));
-        let values = [quorum, window, lease, self.level.as_ref().map(Value::write)];
-        let set = Self::KEYS.iter().zip(values).filter_map(|(key, value)| Some((key, value?)));
-        set.into_iter().try_for_each(|(key, value)| write!(f, " {key}={value}"))
+        let pairs = self.values.iter().map(|setting| match setting {
+            Setting::Quorum(quorum) => ("quorum", Value::write(quorum)),
+            Setting::Window(window) => ("window", Value::write(window)),
+            Setting::Lease(lease) => ("lease", Value::write(lease)),
+            Setting::SessionTtl(ttl) => ("session_ttl", Value::write(ttl)),
+            Setting::HistoryBytes(bytes) => ("history_bytes", Value::write(bytes)),
+            Setting::IndexExclusivity(on) => ("index_exclusivity", Value::write(on)),
+            Setting::ImplicitCommit(on) => ("implicit_commit", Value::write(on)),
+        });
+        let level = self.level.as_ref().map(|level| ("level", Value::write(level)));
+        pairs.chain(level).try_for_each(|(key, value)| write!(f, " {key}={value}"))
     }
 
     fn check(&self, scenario: &Scenario, _: bool) -> Result<(), String> {
-        check::require(self.level.is_none_or(|level| level == level::NEWEST), || {
-            format!("a change raises the level only to {}", level::NEWEST)
+        check::require(self.level.is_none_or(|level| (level::DISKS..=level::NEWEST).contains(&level)), || {
+            format!("a change raises the level to {} at least and {} at most", level::DISKS, level::NEWEST)
         })?;
         let configuration = self.applied_to(&scenario.cluster)?;
         scenario.cluster.options.check_for(&configuration).map_err(|error| error.to_string())
@@ -95,7 +94,7 @@ impl Scenario {
     pub fn configurations(&self) -> Result<Vec<Configuration>, String> {
         let changes = self.plan.iter().filter_map(|line| match &line.action {
             Action::Change(change) => Some(change.settings.applied_to(&self.cluster)),
-            Action::Replace(_) => Some(self.cluster.configuration()),
+            Action::Replace(_) | Action::Members(_) => Some(self.cluster.configuration()),
             _ => None,
         });
         [self.cluster.configuration()].into_iter().chain(changes).collect()
@@ -103,88 +102,44 @@ impl Scenario {
 }
 
 impl Fault for Change {
+    /// A change that sets nothing new begins an epoch, too.
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
-        let process = &world.processes[usize::from(occurrence.node().0)];
-        let Some(node) = process.node.as_ref().filter(|_| !process.paused) else { return false };
-        let Voters { in_force: InForce { epoch, mut draft, .. }, disks, .. } = node.voters();
-        self.settings.apply(&mut draft);
+        let Some(roster) = world.roster_of(Target::Node(occurrence.node())) else { return false };
+        let Settings { values, level } = &self.settings;
+        let (mut change, before) = (roster.as_change(), &roster.in_force.draft);
+        values.iter().for_each(|setting| setting.apply(&mut change.draft));
+        let level = before.level_of_change_to(&change.draft).max(level.unwrap_or(level::FIRST));
         world.outcome.counters.count(Counter::ChangesAsked);
-        let (tag, epoch) = (CHANGE, epoch.next());
-        let request = match self.settings.level {
-            None => ClientRequest::Change { tag, epoch, draft: Box::new(draft) },
-            Some(_) => {
-                ClientRequest::ChangeVoters { tag, change: Box::new(configuration::Change { epoch, draft, disks }) }
-            }
-        };
-        world.ask(occurrence.node(), request);
-        true
-    }
-}
-
-impl Fault for Replace {
-    fn check(&self, scenario: &Scenario) -> Result<(), String> {
-        let node = self.node;
-        check::require(!scenario.core().contains(&node), || {
-            format!("{node} may wait for its vote for ever, so it must not belong to the core (liveness core=...)")
-        })
-    }
-
-    /// Rule 4 of the fault budget must allow it.
-    fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
-        if occurrence.nth == 0 || !world.has_joined(self.node) {
-            return world.join(self.node);
-        }
-        world.give_vote(self.node);
-        true
-    }
-
-    fn end(&self, _: &mut World, _: Occurrence, _: bool) -> bool {
+        world.ask_for_change(roster.node, change.at_level(level), false);
         true
     }
 }
 
 impl World {
-    /// Replaces the disk of a member by an empty one that joins the running cluster.
-    fn join(&mut self, id: NodeId) -> bool {
-        let founded = self.processes.iter().find_map(|process| process.node.as_ref()?.voters().founded);
-        let Some(founded) = founded.filter(|_| self.budget.may_wipe(id, self.is_founded())) else { return false };
-        if !self.crash(id, true, Some(JOINS_AFTER)) {
-            let life = self.processes[usize::from(id.0)].life;
-            self.later(Some(JOINS_AFTER), Item::Start { node: id, life });
-        }
-        let process = &mut self.processes[usize::from(id.0)];
-        process.disk.wipe();
-        (process.copied, process.disk_version) = (None, DiskVersion::Current);
-        let word = |half| self.choose.u64(Stream::DiskNonce, &[u64::from(id.0), half, u64::from(process.life)]);
-        let random = u128::from(word(0)) << 64 | u128::from(word(1));
-        self.budget.joins(id);
-        let configuration = &self.config.as_ref().expect("set before any node starts").configuration;
-        let actions = journal::format_to_join(id, random, configuration, founded).expect("it is the same cluster");
-        for action in actions {
-            self.budget.durable(id, &action);
-            self.processes[usize::from(id.0)].disk.apply_now(action);
-        }
-        self.check(|ghost| ghost.joins(id));
-        self.outcome.counters.count(Counter::DisksReplaced);
-        self.describe(id, || FaultText {
-            label: "new disk",
-            trace: "disk is replaced by an empty one".into(),
-            story: format!("{id}'s disk is lost. An empty one joins in its place."),
-        });
-        true
+    /// The roster of a member that runs and is not paused.
+    pub(super) fn roster_of(&self, target: Target) -> Option<Roster> {
+        let process = &self.processes[usize::from(self.resolve(target, None)?.0)];
+        Some(process.node.as_ref().filter(|_| !process.paused)?.roster())
     }
 
-    /// An operator tells the leader to give the vote of a member to the disk that has joined in its place.
-    fn give_vote(&mut self, id: NodeId) {
-        let Some(leader) = self.resolve(Target::Leader, None) else { return };
-        let process = &self.processes[usize::from(leader.0)];
-        let Some(node) = process.node.as_ref().filter(|_| !process.paused) else { return };
-        let Voters { in_force: InForce { epoch, draft, .. }, mut disks, learners, .. } = node.voters();
-        let place = draft.members.iter().position(|member| *member == id);
-        if let (Some(joined), Some(place)) = (learners.get(&id), place) {
-            disks[place] = *joined;
-            let change = Box::new(configuration::Change { epoch: epoch.next(), draft, disks });
-            self.ask(leader, ClientRequest::ChangeVoters { tag: CHANGE, change });
+    /// Asks the member with this roster for the change that carries out `edit`, if there is one.
+    pub(super) fn ask_to_edit(&mut self, roster: &Roster, edit: &Edit, force: bool) {
+        if let Ok(Some(change)) = roster.edited(edit) {
+            self.ask_for_change(roster.node, change, force);
         }
+    }
+
+    /// Asks for a change in the way of the oldest program that knows its level, if the fault budget admits it.
+    fn ask_for_change(&mut self, node: NodeId, change: configuration::Change, force: bool) {
+        if Configuration::new(change.draft.clone()).is_ok_and(|configuration| !self.budget.admit(configuration)) {
+            return;
+        }
+        let (tag, epoch, draft) = (CHANGE, change.epoch, Box::new(change.draft.clone()));
+        let request = match change.level() {
+            level::FIRST => ClientRequest::Change { tag, epoch, draft },
+            level::DISKS => ClientRequest::ChangeVoters { tag, epoch, draft, disks: change.disks },
+            _ => ClientRequest::ChangeMembers { tag, change: Box::new(change), force },
+        };
+        self.ask(node, request);
     }
 }

@@ -11,6 +11,7 @@ mod clocks;
 mod disks;
 mod links;
 mod machines;
+mod members;
 mod messages;
 mod operators;
 
@@ -38,7 +39,7 @@ use crate::{
     },
 };
 use ios_core::{
-    ids::{Index, NodeId},
+    ids::{Index, NodeId, NodeSet},
     time::Span,
 };
 use std::fmt;
@@ -233,6 +234,10 @@ faults! {
     /// The machine loses power and its disk loses everything. An empty disk joins the cluster in its place. Each time
     /// that the fault repeats, an operator tells the leader to give it the vote of the lost one.
     "replace" Replace { node: NodeId, lasting: Lasting }
+    /// An operator wants these machines to be the members, and takes the next step each time that the fault repeats:
+    /// spare machines join with empty disks, the leader hands over if it is to go, and the leader is asked for the
+    /// change. Only changes are asked for after which the core contains both quorums.
+    "members" Members { nodes: NodeSet, lasting: Lasting }
 }
 
 impl Action {

@@ -1,0 +1,213 @@
+//! Members are added, removed and moved while clients write.
+
+use crate::{
+    etcd::{etcdctl_at, is_installed},
+    fixture::{Cluster, assert_success, eventually},
+};
+use ios_core::time::Span;
+use runtime::client::Store;
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    thread::{self, JoinHandle},
+};
+
+/// A client that counts up one key with compare-and-set. It only knows the addresses that the members have at first.
+pub struct Load {
+    stop: Arc<AtomicBool>,
+    client: JoinHandle<u64>,
+}
+
+impl Load {
+    pub fn start(cluster: &Cluster) -> Self {
+        let store = Store::new(&cluster.client_addresses(), Span::secs(30)).unwrap();
+        store.put(b"count", b"0").unwrap();
+        let stop = Arc::new(AtomicBool::new(false));
+        let stopped = Arc::clone(&stop);
+        let client = thread::spawn(move || {
+            let mut count = 0u64;
+            while !stopped.load(Ordering::Relaxed) {
+                let (old, new) = (count.to_string(), (count + 1).to_string());
+                assert!(store.compare_and_set(b"count", Some(old.as_bytes()), new.as_bytes()).unwrap(), "at {count}");
+                count += 1;
+            }
+            count
+        });
+        Self { stop, client }
+    }
+
+    /// Checks that no operation has failed, and that each took effect once.
+    pub fn finish(self, cluster: &Cluster) {
+        self.stop.store(true, Ordering::Relaxed);
+        let count = self.client.join().unwrap();
+        assert!(count > 0);
+        assert_eq!(cluster.ios(&["get", "count"]), format!("{count}\n"));
+    }
+}
+
+/// The ids of the disks with one of these roles in `ios member ls`.
+pub fn listed(cluster: &Cluster, roles: &[&str]) -> Vec<u8> {
+    let rows: Vec<serde_json::Value> = serde_json::from_str(&cluster.ios(&["member", "ls", "-o", "json"])).unwrap();
+    let chosen = rows.iter().filter(|row| roles.iter().any(|role| row["role"] == *role));
+    chosen.map(|row| row["id"].as_u64().unwrap() as u8).collect()
+}
+
+pub fn voters(cluster: &Cluster) -> Vec<u8> {
+    listed(cluster, &["leader", "voter"])
+}
+
+/// The column DISK of the table that `ios member ls` prints.
+pub fn disks(table: &str) -> Vec<String> {
+    table.lines().skip(1).filter_map(|row| row.split_whitespace().nth(1)).map(str::to_owned).collect()
+}
+
+/// Starts a new machine as a learner.
+fn join(cluster: &mut Cluster) -> u8 {
+    let id = cluster.add_machine();
+    cluster.start_new_disk(id, &[]);
+    eventually("the new disk runs", || cluster.status(id).is_some_and(|status| status.leader.is_some()));
+    eventually("the new disk has joined", || listed(cluster, &["learner"]).contains(&id));
+    id
+}
+
+fn doctor(cluster: &Cluster) -> String {
+    String::from_utf8(cluster.command(&["doctor"]).output().unwrap().stdout).unwrap()
+}
+
+/// The exit code and the message of a command that fails.
+fn refusal(cluster: &Cluster, arguments: &[&str]) -> (i32, String) {
+    let output = cluster.command(arguments).args(["--timeout", "1500ms"]).output().unwrap();
+    (output.status.code().unwrap(), String::from_utf8(output.stderr).unwrap())
+}
+
+#[test]
+fn a_cluster_grows_to_five_and_shrinks_to_three_without_its_leader() {
+    let mut cluster = Cluster::start(3, "");
+    let load = Load::start(&cluster);
+    assert_eq!([join(&mut cluster), join(&mut cluster)], [3, 4]);
+    eventually("the doctor knows", || doctor(&cluster).contains("`ios member add 3 --endpoints"));
+    assert!(cluster.ios(&["member", "add", "3", "4"]).contains("n4 is a member now"));
+    assert!(cluster.ios(&["member", "add", "3"]).contains("n3 is a member already"));
+    assert_eq!(voters(&cluster), [0, 1, 2, 3, 4]);
+
+    let leader = cluster.leader();
+    let leaving = [leader, (leader + 1) % 3];
+    let said = cluster.ios(&["member", "remove", &leaving[0].to_string(), &leaving[1].to_string()]);
+    assert!(said.contains(&format!("n{leader} has handed over the leadership and is removed")), "{said}");
+    for id in leaving {
+        assert_eq!(cluster.wait(id), Some(0));
+        cluster.start_member(id);
+        assert_eq!(cluster.wait(id), Some(0), "a removed member does not run again");
+    }
+    // The file still lists the removed members.
+    cluster.ios(&["health"]);
+    leaving.into_iter().for_each(|id| cluster.forget_machine(id));
+    let staying = voters(&cluster);
+    assert!(staying.len() == 3 && leaving.iter().all(|id| !staying.contains(id)), "{staying:?}");
+
+    // Any two of the three are a quorum, and each starts with a file that lists the present members.
+    for id in staying {
+        cluster.kill(id);
+        cluster.ios(&["put", "a", "1"]);
+        cluster.start_member(id);
+    }
+    load.finish(&cluster);
+
+    // Recovery must not overlook members that run.
+    cluster.kill(3);
+    cluster.forget_machine(4);
+    let (code, why) = refusal(&cluster, &["recover", "seal", cluster.data(3).to_str().unwrap()]);
+    assert!(code == 2 && why.contains("has the members n4, which may still run"), "{why}");
+}
+
+#[test]
+fn every_member_moves_to_other_ports() {
+    let mut cluster = Cluster::start(3, "");
+    let load = Load::start(&cluster);
+    for id in 0..3 {
+        let old = [cluster.peer_address(id), cluster.client_address(id)];
+        let [peer, client] = old.map(|old| format!("{}:{}", old.ip(), old.port() + 1));
+        let said = cluster.ios(&["member", "move", &id.to_string(), "--peer", &peer, "--client", &client]);
+        assert!(said.contains(&peer) && said.contains(&client), "{said}");
+        cluster.kill(id);
+        cluster.edit_config(|text| text.replace(&old[0].to_string(), &peer).replace(&old[1].to_string(), &client));
+        cluster.start_member(id);
+        eventually("it is back", || !cluster.ios(&["member", "ls"]).contains(" - "));
+    }
+    load.finish(&cluster);
+
+    // A member that moves without the command is told to run it.
+    let (old, new) = (format!("{}:7201", cluster.addresses[2]), cluster.client_address(2).to_string());
+    cluster.kill(2);
+    cluster.edit_config(|text| text.replace(&old, &new));
+    cluster.start_member(2);
+    let advice = format!("`ios member move 2 --client {new}`");
+    eventually("the doctor knows", || doctor(&cluster).contains(&advice));
+    cluster.ios(&["member", "move", "2", "--client", &new]);
+    eventually("all is well", || !doctor(&cluster).contains("wrong"));
+}
+
+#[test]
+fn a_single_member_gets_a_second_only_by_force() {
+    let mut cluster = Cluster::start(1, "");
+    cluster.ios(&["put", "a", "1"]);
+    join(&mut cluster);
+    let (code, why) = refusal(&cluster, &["member", "add", "1"]);
+    assert!(code == 4 && why.contains("--force"), "{why}");
+    cluster.ios(&["member", "add", "1", "--force"]);
+    cluster.ios(&["member", "remove", "0"]);
+    assert_eq!(cluster.wait(0), Some(0));
+    cluster.forget_machine(0);
+    assert_eq!(cluster.ios(&["get", "a"]), "1\n");
+}
+
+#[test]
+fn a_change_that_cannot_work_is_refused_with_its_reason() {
+    let mut cluster = Cluster::start(3, "");
+    let leader = cluster.leader();
+    let (dead, other) = ((leader + 1) % 3, ((leader + 2) % 3).to_string());
+    let taken = cluster.peer_address(1).to_string();
+    cluster.ios(&["put", "a", "1"]);
+    cluster.kill(dead);
+    for (arguments, code, reason) in [
+        (&["member", "add", "7"][..], 4, "ios serve --id 7 --config FILE --data DIR --join HOST:PORT"),
+        (&["member", "move", "7", "--peer", "127.0.0.1:1"], 2, "n7 is not a member"),
+        (&["member", "move", "0", "--peer", &taken], 4, "would both have the address"),
+        (&["member", "remove", "0", "1", "2"], 4, "not done"),
+        // The dead member would be part of every quorum.
+        (&["member", "remove", &other], 4, "quorum"),
+    ] {
+        let refused = refusal(&cluster, arguments);
+        assert!(refused.0 == code && refused.1.contains(reason), "{arguments:?}: {refused:?}");
+    }
+    assert_eq!(voters(&cluster), [0, 1, 2]);
+
+    // A member that is removed while it is down learns of that when it comes back.
+    cluster.ios(&["member", "remove", &dead.to_string()]);
+    cluster.start_member(dead);
+    assert_eq!(cluster.wait(dead), Some(0));
+}
+
+#[test]
+fn etcdctl_adds_and_removes_members() {
+    if !is_installed() {
+        return;
+    }
+    let mut cluster = Cluster::start(3, "");
+    cluster.ios(&["put", "a", "1"]);
+    let endpoint = cluster.etcd_address(0).to_string();
+    let etcdctl = |arguments: &[&str]| etcdctl_at(&endpoint, arguments).output().unwrap();
+    let early = etcdctl(&["member", "add", "n3", "--peer-urls", "http://127.0.0.1:1"]);
+    let why = String::from_utf8_lossy(&early.stderr);
+    assert!(!early.status.success() && why.contains("ios serve --id 3 ") && why.contains(" --join "), "{why}");
+
+    let new = join(&mut cluster);
+    assert_success(&etcdctl(&["member", "add", "n3", "--peer-urls", &format!("http://{}", cluster.peer_address(new))]));
+    let list = String::from_utf8(etcdctl(&["member", "list"]).stdout).unwrap();
+    let id_of = |name| list.lines().find(|line| line.contains(name)).unwrap().split(',').next().unwrap();
+    assert_eq!((list.lines().count(), voters(&cluster)), (4, vec![0, 1, 2, 3]), "{list}");
+    assert_success(&etcdctl(&["member", "remove", id_of(", n1,")]));
+    assert_eq!((cluster.wait(1), voters(&cluster)), (Some(0), vec![0, 2, 3]));
+}

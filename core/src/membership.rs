@@ -1,0 +1,312 @@
+//! The members of a cluster as an operator sees them, and the changes that an operator asks for.
+//!
+//! Every change is a read-modify-write of the whole configuration: read the [`Roster`] of the leader, apply an
+//! [`Edit`], and send the resulting [`Change`] with the number of the next epoch. So of two operators one wins, and a
+//! repeated edit finds that nothing is left to do. `ios member`, `ios cluster`, the member calls of etcd and the
+//! simulator all edit with this module.
+
+use crate::{
+    configuration::{Change, Configuration, ConfigurationDraft, ConfigurationError, Lease},
+    ids::{DiskNonce, Index, NodeId, NodeSet},
+    level,
+    message::{Founded, InForce, is_address},
+    quorum::QuorumSpec,
+    time::Span,
+};
+use alloc::{collections::BTreeMap, string::String, vec::Vec};
+use core::fmt;
+use serde::{Deserialize, Serialize};
+
+/// The addresses of one member, each as `host:port`, or `None` if it is not known. They are hints for drivers and
+/// clients: safety does not depend on them, because every connection begins with a check of the other end.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Addresses {
+    /// For other members.
+    pub peer: Option<String>,
+    pub client: Option<String>,
+    /// For clients of etcd.
+    pub etcd: Option<String>,
+}
+
+impl Addresses {
+    /// These addresses, with the missing ones taken from `others`.
+    #[must_use]
+    pub fn or(&self, others: &Addresses) -> Addresses {
+        let or = |own: &Option<String>, other: &Option<String>| own.as_ref().or(other.as_ref()).cloned();
+        Addresses {
+            peer: or(&self.peer, &others.peer),
+            client: or(&self.client, &others.client),
+            etcd: or(&self.etcd, &others.etcd),
+        }
+    }
+
+    /// The addresses that are known.
+    pub fn iter(&self) -> impl Iterator<Item = &String> {
+        [&self.peer, &self.client, &self.etcd].into_iter().flatten()
+    }
+
+    /// Whether each of them is short and printable: see [`is_address`].
+    pub fn are_valid(&self) -> bool {
+        self.iter().all(|address| is_address(address))
+    }
+}
+
+/// The configuration under which a node votes, with the disks that it knows.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Roster {
+    /// The node that answers.
+    pub node: NodeId,
+    pub leader: Option<NodeId>,
+    pub commit_index: Index,
+    pub in_force: InForce,
+    /// The [level] of the cluster.
+    pub level: u32,
+    /// The disk that votes for each member. Empty until the cluster is founded.
+    pub voters: BTreeMap<NodeId, Disk>,
+    /// The disks that are connected to the node and wait for a vote, by the id that they have joined with.
+    pub learners: BTreeMap<NodeId, Disk>,
+    /// The founding of the cluster, and its first configuration. A new disk needs both to join.
+    pub founded: Option<Founded>,
+    pub genesis: ConfigurationDraft,
+}
+
+/// One disk of a cluster, as a node sees it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Disk {
+    pub nonce: DiskNonce,
+    pub addresses: Addresses,
+    /// The time since the node last heard it. `None` if it has not, since its own start.
+    pub silent: Option<Span>,
+    /// The commit index that a learner has reported. Voters report none.
+    pub commit_index: Option<Index>,
+}
+
+/// A replicated setting with its new value.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Setting {
+    Quorum(QuorumSpec),
+    Window(u64),
+    Lease(Option<Lease>),
+    /// It may only grow, because clients keep their sessions alive by the value that they were told.
+    SessionTtl(Span),
+    HistoryBytes(u64),
+    IndexExclusivity(bool),
+    ImplicitCommit(bool),
+}
+
+impl Setting {
+    /// Sets the value in `draft`.
+    pub fn apply(&self, draft: &mut ConfigurationDraft) {
+        match *self {
+            Setting::Quorum(ref quorum) => draft.quorum = quorum.clone(),
+            Setting::Window(window) => draft.window = window,
+            Setting::Lease(lease) => draft.lease = lease,
+            Setting::SessionTtl(ttl) => draft.session_ttl = ttl,
+            Setting::HistoryBytes(bytes) => draft.history_bytes = bytes,
+            Setting::IndexExclusivity(on) => draft.index_exclusivity = on,
+            Setting::ImplicitCommit(on) => draft.implicit_commit = on,
+        }
+    }
+}
+
+/// The difference that an operator asks for. All its parts take effect together.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Edit {
+    /// The learners with these ids become members. Ids that are members already stay as they are.
+    pub add: NodeSet,
+    /// The learners with these ids get the votes of the members with the same ids.
+    pub replace: NodeSet,
+    pub remove: NodeSet,
+    /// New addresses of members. Those that are left out stay the same.
+    pub moves: BTreeMap<NodeId, Addresses>,
+    pub settings: Vec<Setting>,
+    /// The cluster gets at least this [level]. Otherwise the level rises only as far as the other parts need.
+    pub level: u32,
+}
+
+/// The reason why an edit does not fit a cluster.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum EditError {
+    /// The cluster waits for its first members.
+    Unfounded,
+    /// A member to move or to replace does not exist.
+    NoMember(NodeId),
+    /// No learner with this id is connected.
+    NotJoined(NodeId),
+    /// Both members would have this address.
+    SameAddress(NodeId, NodeId, String),
+    /// The quorum system describes each member, and the edit changes the members without a new one.
+    NeedsQuorum(QuorumSpec),
+    Invalid(ConfigurationError),
+}
+
+impl fmt::Display for EditError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            EditError::Unfounded => f.write_str("the cluster is not founded yet, which takes all of its members"),
+            EditError::NoMember(id) => write!(f, "{id} is not a member"),
+            EditError::NotJoined(id) => write!(
+                f,
+                "no new disk has joined as {id}; on its machine, run: ios serve --id {} --config FILE --data DIR \
+                 --join HOST:PORT",
+                id.0
+            ),
+            EditError::SameAddress(one, other, address) => {
+                write!(f, "{one} and {other} would both have the address {address}")
+            }
+            EditError::NeedsQuorum(quorum) => write!(
+                f,
+                "the quorum system {quorum} describes each member, so other members need another one; add \
+                 --quorum SYSTEM"
+            ),
+            EditError::Invalid(error) => error.fmt(f),
+        }
+    }
+}
+
+impl core::error::Error for EditError {}
+
+impl Roster {
+    /// The change that carries out `edit`, or `None` if the cluster is like that already.
+    pub fn edited(&self, edit: &Edit) -> Result<Option<Change>, EditError> {
+        let voters = self.edited_voters(edit)?;
+        let (before, mut change) = (self.as_change(), self.change_to(&voters));
+        edit.settings.iter().for_each(|setting| setting.apply(&mut change.draft));
+        let sets_quorum = edit.settings.iter().any(|setting| matches!(setting, Setting::Quorum(_)));
+        if change.draft.members != before.draft.members && !sets_quorum && before.draft.quorum.describes_members() {
+            return Err(EditError::NeedsQuorum(before.draft.quorum));
+        }
+        if change == before && edit.level <= self.level {
+            return Ok(None);
+        }
+        let for_disks = if change.disks == before.disks { level::FIRST } else { level::DISKS };
+        let for_addresses = if change.addresses == before.addresses { level::FIRST } else { level::MEMBERS };
+        let level = before.draft.level_of_change_to(&change.draft).max(for_disks).max(for_addresses).max(edit.level);
+        let change = change.at_level(level);
+        let checked = Configuration::new(before.draft).and_then(|before| before.changed_by(&change));
+        checked.map(|_| Some(change)).map_err(EditError::Invalid)
+    }
+
+    /// The change of the highest level that begins the next epoch, and leaves everything as it is.
+    pub fn as_change(&self) -> Change {
+        Change { draft: self.in_force.draft.clone(), ..self.change_to(&self.voters) }
+    }
+
+    /// Whether the configuration in force is that of `change`. The node may know further addresses.
+    pub fn shows(&self, change: &Change) -> bool {
+        let Change { draft, disks, addresses, .. } = self.as_change().at_level(change.level());
+        let has_addresses = change.addresses.iter().zip(addresses).all(|(set, shown)| set.or(&shown) == shown);
+        (&draft, &disks) == (&change.draft, &change.disks) && has_addresses && self.level >= change.level()
+    }
+
+    fn change_to(&self, voters: &BTreeMap<NodeId, Disk>) -> Change {
+        let draft = ConfigurationDraft { members: voters.keys().copied().collect(), ..self.in_force.draft.clone() };
+        let (disks, addresses) = voters.values().map(|disk| (disk.nonce, disk.addresses.clone())).unzip();
+        Change { epoch: self.in_force.epoch.next(), draft, disks, addresses }
+    }
+
+    fn edited_voters(&self, edit: &Edit) -> Result<BTreeMap<NodeId, Disk>, EditError> {
+        if self.voters.is_empty() {
+            return Err(EditError::Unfounded);
+        }
+        let mut voters = self.voters.clone();
+        let learner = |id| self.learners.get(&id).ok_or(EditError::NotJoined(id));
+        for id in edit.replace.iter() {
+            let old = voters.get_mut(&id).ok_or(EditError::NoMember(id))?;
+            let new = learner(id)?;
+            // Members may reach each other through proxies, so only another client address shows another machine.
+            let has_moved = new.addresses.client.is_some() && new.addresses.client != old.addresses.client;
+            let addresses = if has_moved { new.addresses.or(&old.addresses) } else { old.addresses.clone() };
+            *old = Disk { addresses, ..new.clone() };
+        }
+        for id in edit.add.iter().filter(|id| !self.voters.contains_key(id)) {
+            voters.insert(id, learner(id)?.clone());
+        }
+        voters.retain(|id, _| !edit.remove.contains(*id));
+        for (id, moved) in &edit.moves {
+            let disk = voters.get_mut(id).ok_or(EditError::NoMember(*id))?;
+            disk.addresses = moved.or(&disk.addresses);
+        }
+        // Addresses for clients of etcd may be local ones, which are the same on every machine.
+        let own = |disk: &Disk| [disk.addresses.peer.clone(), disk.addresses.client.clone()].into_iter().flatten();
+        let is_new = |id: &NodeId| self.voters.get(id).is_none_or(|old| old.addresses != voters[id].addresses);
+        let mut owners = BTreeMap::new();
+        for (id, address) in voters.iter().flat_map(|(id, disk)| own(disk).map(|address| (*id, address))) {
+            let other = owners.insert(address.clone(), id).filter(|other| *other != id);
+            if let Some(other) = other.filter(|other| is_new(other) || is_new(&id)) {
+                return Err(EditError::SameAddress(other, id, address));
+            }
+        }
+        Ok(voters)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::Epoch;
+    use alloc::{format, string::ToString, vec};
+
+    fn disk(number: u8, host: u8) -> Disk {
+        let addresses = Addresses { client: Some(format!("host{host}:1")), ..Addresses::default() };
+        Disk { nonce: DiskNonce(number.into()), addresses, silent: None, commit_index: None }
+    }
+
+    /// Three members. New disks have joined as n1 at its address, as n2 at another one, and as n4.
+    fn roster(quorum: &str) -> Roster {
+        let members = vec![NodeId(0), NodeId(1), NodeId(2)];
+        let draft = ConfigurationDraft { members, quorum: quorum.parse().unwrap(), ..Default::default() };
+        Roster {
+            node: NodeId(0),
+            leader: None,
+            commit_index: Index(9),
+            in_force: InForce { epoch: Epoch(3), first: Index(5), draft: draft.clone() },
+            level: level::FIRST,
+            voters: (0..3).map(|id| (NodeId(id), disk(id, id))).collect(),
+            learners: [(NodeId(1), disk(11, 1)), (NodeId(2), disk(12, 7)), (NodeId(4), disk(14, 4))].into(),
+            founded: None,
+            genesis: draft,
+        }
+    }
+
+    fn only(id: u8) -> NodeSet {
+        NodeSet::only(NodeId(id))
+    }
+
+    fn setting(setting: Setting) -> Edit {
+        Edit { settings: vec![setting], ..Edit::default() }
+    }
+
+    #[test]
+    fn an_edit_has_the_lowest_level_that_can_express_it() {
+        let level = |edit| roster("majority").edited(&edit).unwrap().map(|change| change.level());
+        assert_eq!(level(setting(Setting::Window(7))), Some(1));
+        assert_eq!(level(Edit { replace: only(1), ..Edit::default() }), Some(2));
+        assert_eq!(level(Edit { replace: only(2), ..Edit::default() }), Some(3), "it has another address");
+        assert_eq!(level(setting(Setting::ImplicitCommit(true))), Some(3));
+        assert_eq!(level(Edit { level: 2, ..Edit::default() }), Some(2));
+        assert_eq!(level(Edit { add: only(0), remove: only(9), level: 1, ..Edit::default() }), None, "done already");
+    }
+
+    #[test]
+    fn members_are_added_and_removed_with_their_disks_and_addresses() {
+        let before = roster("majority");
+        let change = before.edited(&Edit { add: only(4), remove: only(0), ..Edit::default() }).unwrap().unwrap();
+        assert_eq!((change.epoch, &change.draft.members), (Epoch(4), &vec![NodeId(1), NodeId(2), NodeId(4)]));
+        assert_eq!(change.disks, [1, 2, 14].map(DiskNonce));
+        assert_eq!(change.addresses[2].client.as_deref(), Some("host4:1"));
+        assert!(!before.shows(&change));
+    }
+
+    #[test]
+    fn an_edit_that_does_not_fit_says_why() {
+        let error = |quorum, edit| roster(quorum).edited(&edit).unwrap_err().to_string();
+        assert!(error("majority", Edit { add: only(5), ..Edit::default() }).contains("ios serve --id 5"));
+        assert!(error("majority", Edit { replace: only(4), ..Edit::default() }).contains("n4 is not a member"));
+        let moves = [(NodeId(0), disk(0, 2).addresses)].into();
+        assert!(error("majority", Edit { moves, ..Edit::default() }).contains("n0 and n2 would both have"));
+        assert!(error("grid:1x3", Edit { add: only(4), ..Edit::default() }).contains("add --quorum"));
+        assert!(error("fixed:3", Edit { remove: only(2), ..Edit::default() }).contains("impossible"));
+        assert!(error("majority", setting(Setting::SessionTtl(Span::secs(1)))).contains("may only grow"));
+    }
+}

@@ -1,0 +1,127 @@
+//! Learners: disks of the cluster without a vote (`Standing`). A learner is new and waits for a vote, or was removed.
+//!
+//! Both ends of a link to a learner repeat their [`Standing`]. So a learner hears of the latest epoch and commit index
+//! from any member, even if it does not know the leader's address yet, and the leader knows which learners are up to
+//! date. A learner only fetches committed entries and snapshots, which are valid in every epoch.
+//!
+//! # Leaving
+//! A removed disk goes on as a learner and hands out its log. It stops when it knows that the first entry of its epoch
+//! is committed. A phase 2 quorum of the new voters has accepted that entry, so each of them has entered the epoch and
+//! holds everything before it. Earlier, the removed disks might be the only ones that can finish the old epoch. Every
+//! leader proposes that entry, even without clients.
+//!
+//! A disk that is about to stop must not get a vote again, because that vote would be missing. So a leader gives a vote
+//! only to a disk that has reported, in the leader's epoch, that it waits for one. A removed disk never reports that:
+//! its identity records the removal together with the epoch.
+//!
+//! # Why lost, late and repeated reports do no harm
+//! An epoch and a commit index stay true for ever. A report names its disk, so it is not taken for that of another disk
+//! with the same id. A late report can only delay a change, or make a leader think that a learner has just been heard.
+
+use super::{Replica, Role, turn::Turn};
+use crate::{
+    configuration::Configuration,
+    ids::{Index, NodeId},
+    interface::{Fault, Ignored},
+    level,
+    membership::{Addresses, Disk, Roster},
+    message::{PeerMessage, Standing},
+    time::{Span, Time},
+};
+use alloc::{boxed::Box, collections::BTreeMap};
+
+impl Replica {
+    /// Reports this replica's standing on all links at which one end has no vote.
+    pub(super) fn report_standing(&mut self, turn: &mut Turn) {
+        let to = if self.links.votes() { self.links.learner_ids() } else { self.links.known() };
+        if to.is_empty() || self.options.level < level::MEMBERS {
+            return;
+        }
+        let standing = Standing {
+            disk: self.links.nonce(),
+            epoch: self.epoch(),
+            commit_index: if self.has_lost_state() { Index::ZERO } else { self.log.commit_index() },
+            wants_vote: !self.links.votes() && !self.epochs.is_removed,
+            addresses: self.options.addresses.get(&self.me).cloned().unwrap_or_default(),
+        };
+        let to = to.iter().filter(|peer| self.links.supports(*peer, level::MEMBERS)).collect();
+        turn.send(to, PeerMessage::Standing(Box::new(standing)));
+    }
+
+    /// Handles the standing of a peer in this epoch or an earlier one.
+    pub(super) fn standing_received(&mut self, turn: &mut Turn, from: NodeId, standing: Box<Standing>) {
+        if !standing.addresses.are_valid() || standing.commit_index.0 >= u64::MAX / 2 {
+            return turn.ignore(Ignored::OutOfRange);
+        }
+        if !self.links.votes() {
+            self.learner.hear_of_all(standing.commit_index);
+            self.fetch_if_missing(turn, from);
+        }
+        self.links.record(from, standing, turn.now);
+    }
+
+    /// Stops a removed member an election timeout after the new voters can do without it. Meanwhile it refers its
+    /// clients to the leader, and answers the client that has asked for the removal.
+    pub(super) fn leave_if_removed(&mut self, turn: &Turn) {
+        if self.epochs.is_removed && self.learner.known_commit_index(&self.log) >= self.epochs.first {
+            let at = *self.epochs.leaves_at.get_or_insert(turn.now + self.options.election_timeout);
+            if turn.now >= at && !self.epochs.entering {
+                self.fence(Fault::Removed { epoch: self.epoch() });
+            }
+        }
+    }
+
+    /// The addresses of the members in this epoch. Those of the configuration count before those of the options.
+    pub fn addresses(&self) -> BTreeMap<NodeId, Addresses> {
+        let stretch = self.log.history().ahead(self.log.commit_index());
+        let configured: BTreeMap<_, _> = stretch.configuration.members().iter().zip(&stretch.addresses).collect();
+        let addresses = |id| {
+            let local = self.options.addresses.get(&id).cloned().unwrap_or_default();
+            configured.get(&id).map(|configured| configured.or(&local)).unwrap_or(local)
+        };
+        self.members().iter().map(|id| (id, addresses(id))).collect()
+    }
+
+    /// The members and the learners, as far as this replica knows them. `genesis` is the first configuration.
+    pub fn roster(&self, now: Time, genesis: &Configuration) -> Roster {
+        let voters = self.addresses().into_iter().zip(self.links.disks()).map(|((id, addresses), nonce)| {
+            (id, Disk { nonce, addresses, silent: self.silence_of(now, id), commit_index: None })
+        });
+        let learners = self.links.learners().filter_map(|(id, nonce)| {
+            let disk = match self.links.standing(id) {
+                Some((standing, _)) if !standing.wants_vote => return None,
+                Some((Standing { addresses, commit_index, .. }, at)) => {
+                    let (silent, commit_index) = (Some(now.since(at)), Some(*commit_index));
+                    Disk { nonce, addresses: addresses.clone(), silent, commit_index }
+                }
+                // Without its first report, its addresses are not known.
+                None if self.reports(id) => return None,
+                None => Disk { nonce, addresses: Addresses::default(), silent: Some(Span::ZERO), commit_index: None },
+            };
+            Some((id, disk))
+        });
+        Roster {
+            node: self.me,
+            leader: self.leader(),
+            commit_index: self.log.commit_index(),
+            in_force: self.in_force(),
+            level: self.log.history().level(),
+            voters: voters.collect(),
+            learners: learners.collect(),
+            founded: self.links.founded(),
+            genesis: genesis.draft().clone(),
+        }
+    }
+
+    /// Whether the programs at both ends of a link report their standing.
+    pub(super) fn reports(&self, peer: NodeId) -> bool {
+        self.options.level >= level::MEMBERS && self.links.supports(peer, level::MEMBERS)
+    }
+
+    /// The time since the disk that votes for `id` was last heard: by its acknowledgements, or else by its link.
+    fn silence_of(&self, now: Time, id: NodeId) -> Option<Span> {
+        let acknowledged = if let Role::Leader(leader) = &self.role { leader.acks.get(&id) } else { None };
+        let linked = || if self.reachable().contains(id) { Some(now) } else { self.links.left(id) };
+        acknowledged.map(|ack| ack.at).or_else(linked).map(|at| now.since(at))
+    }
+}

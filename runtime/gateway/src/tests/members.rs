@@ -1,0 +1,107 @@
+//! The service `Cluster`.
+
+use super::{Failure, World, failure};
+use crate::messages::etcdserverpb::{
+    Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest,
+    MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse,
+};
+use ios_core::{
+    configuration::ConfigurationDraft,
+    ids::{DiskNonce, Epoch, Index, NodeId},
+    membership::{Addresses, Disk, Edit, Roster},
+    message::{ClientResponse, InForce, Refusal, RequestKey},
+};
+
+/// Three members, of which the last has no port for clients of etcd, and the learner n3.
+pub(super) fn roster() -> Roster {
+    let disk = |id: u8| {
+        let etcd = (id < 2).then(|| format!("h{id}:2379"));
+        let addresses = Addresses { peer: Some(format!("h{id}:1")), client: Some(format!("h{id}:2")), etcd };
+        (NodeId(id), Disk { nonce: DiskNonce(id.into()), addresses, silent: None, commit_index: None })
+    };
+    let draft = ConfigurationDraft { members: (0..3).map(NodeId).collect(), ..Default::default() };
+    Roster {
+        node: NodeId(0),
+        leader: Some(NodeId(1)),
+        commit_index: Index(0),
+        in_force: InForce { epoch: Epoch(0), first: Index(1), draft: draft.clone() },
+        level: 1,
+        voters: (0..3).map(disk).collect(),
+        learners: [disk(3)].into(),
+        founded: None,
+        genesis: draft,
+    }
+}
+
+/// Carries out an edit at once.
+pub(super) fn edit(roster: &mut Roster, tag: u64, edit: &Edit) -> ClientResponse {
+    match roster.edited(edit) {
+        Ok(Some(change)) => {
+            let voters = change.draft.members.iter().zip(change.disks).zip(change.addresses);
+            let disk = |nonce, addresses| Disk { nonce, addresses, silent: None, commit_index: None };
+            roster.voters = voters.map(|((id, nonce), addresses)| (*id, disk(nonce, addresses))).collect();
+            roster.in_force.draft = change.draft;
+            ClientResponse::Roster { tag, roster: Box::new(roster.clone()) }
+        }
+        Ok(None) => panic!("{edit:?} changes nothing"),
+        Err(error) => {
+            ClientResponse::Refused { request: RequestKey::Tag(tag), refusal: Refusal::NoChange(error.to_string()) }
+        }
+    }
+}
+
+/// The id of each member, with a question mark for a learner.
+fn ids(members: &[Member]) -> String {
+    members.iter().map(|member| format!("{}{}", member.id, if member.is_learner { "?" } else { "" })).collect()
+}
+
+fn add(world: &mut World, url: &str, is_learner: bool) -> Result<String, Failure> {
+    let request = MemberAddRequest { peer_ur_ls: vec![url.to_owned()], is_learner };
+    let added: MemberAddResponse = world.call("/etcdserverpb.Cluster/MemberAdd", &request)?;
+    Ok(format!("{} in {}", ids(added.member.as_slice()), ids(&added.members)))
+}
+
+#[test]
+fn members_are_named_by_addresses_that_clients_can_reach() {
+    let list = MemberListRequest { linearizable: true };
+    let listed: MemberListResponse = World::new().call("/etcdserverpb.Cluster/MemberList", &list).unwrap();
+    let facts: Vec<_> = listed.members.iter().map(|member| (&member.name[..], &member.client_ur_ls)).collect();
+    assert_eq!(facts[0], ("n0", &vec!["http://h0:2379".to_owned()]));
+    assert_eq!(facts[2], ("n2", &vec![]));
+    assert_eq!(ids(&listed.members), "1234?");
+}
+
+#[test]
+fn a_member_is_added_once_it_has_joined() {
+    let mut world = World::new();
+    let (code, text) = add(&mut world, "http://h7:1", false).unwrap_err();
+    assert!(code == 9 && text.ends_with("ios serve --id 4 --config ios.toml --data DIR --join h0:2"), "{text}");
+    assert_eq!(add(&mut world, "h3", false), failure(3, "etcdserver: given member URLs are invalid"));
+    assert_eq!(add(&mut world, "http://h3:1", true).unwrap(), "4? in 1234?");
+    assert_eq!(add(&mut world, "http://h3:1", false).unwrap(), "4 in 1234");
+    assert_eq!(add(&mut world, "http://h3:1", false), failure(9, "etcdserver: Peer URLs already exists"));
+}
+
+#[test]
+fn members_are_promoted_moved_and_removed_by_their_ids() {
+    let mut world = World::new();
+    let mut promote = |id| {
+        let promoted = world.call("/etcdserverpb.Cluster/MemberPromote", &MemberPromoteRequest { id });
+        promoted.map(|promoted: MemberPromoteResponse| ids(&promoted.members))
+    };
+    assert_eq!(promote(4).unwrap(), "1234");
+    assert_eq!(promote(4), failure(9, "etcdserver: can only promote a learner member"));
+    let mut update = |url: &str| {
+        let request = MemberUpdateRequest { id: 1, peer_ur_ls: vec![url.to_owned()] };
+        let updated = world.call("/etcdserverpb.Cluster/MemberUpdate", &request);
+        updated.map(|updated: MemberUpdateResponse| updated.members[0].peer_ur_ls.concat())
+    };
+    assert_eq!(update("http://h9:1").unwrap(), "http://h9:1");
+    assert_eq!(update("http://h1:1"), failure(9, "n0 and n1 would both have the address h1:1"));
+    let mut remove = |id| {
+        let removed = world.call("/etcdserverpb.Cluster/MemberRemove", &MemberRemoveRequest { id });
+        removed.map(|removed: MemberRemoveResponse| ids(&removed.members))
+    };
+    assert_eq!(remove(2).unwrap(), "134");
+    assert_eq!(remove(2), failure(5, "etcdserver: member not found"));
+}

@@ -1,0 +1,205 @@
+//! Changes the configuration of a running cluster: reads the leader's roster, edits it, asks for the change, and waits
+//! until it is in force. If the leader is to be removed, it hands over first.
+
+use super::one_shot::{AskError, ask_member, find_cluster};
+use crate::clock::Clock;
+use ios_core::{
+    configuration::Change,
+    ids::{ClusterId, NodeId},
+    level,
+    membership::{Edit, EditError, Roster},
+    message::{ClientRequest, ClientResponse},
+    time::{Span, Time},
+};
+use std::{collections::VecDeque, fmt, io, time::Duration};
+
+/// The pause before a member is asked again.
+const PAUSE: Duration = Duration::from_millis(20);
+/// Longest wait for the roster of one member, so that one that hangs does not use up the time.
+const ROSTER_WITHIN: Span = Span::secs(1);
+
+/// The reason why a cluster does not have the configuration that was asked for.
+#[derive(Debug)]
+pub enum ChangeError {
+    /// No leader was found. Nothing was changed.
+    Unreachable(String),
+    /// The edit does not fit the cluster. Nothing was changed.
+    Edit(EditError),
+    /// The leader has refused, or another change came first.
+    NotDone(String),
+    /// The change may still take effect.
+    Unknown(String),
+}
+
+impl fmt::Display for ChangeError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Unreachable(why) => write!(f, "no leader was found; {why}"),
+            Self::Edit(error) => write!(f, "not done: {error}"),
+            Self::NotDone(why) => write!(f, "not done: {why}"),
+            Self::Unknown(why) => write!(f, "outcome unknown: {why}; repeat the command to find out"),
+        }
+    }
+}
+
+impl std::error::Error for ChangeError {}
+
+/// The cluster before and after an edit. Both are equal if there was nothing to do.
+#[derive(Clone, Debug)]
+pub struct Changed {
+    pub before: Roster,
+    pub after: Roster,
+}
+
+/// A client that reads and changes the configuration of one cluster.
+#[derive(Debug)]
+pub struct Operator {
+    cluster: ClusterId,
+    /// The given endpoints and the client addresses of all members seen, the leader's first.
+    endpoints: VecDeque<String>,
+    /// Why members did not answer when the roster was last read.
+    troubles: Vec<String>,
+    clock: Clock,
+    deadline: Time,
+}
+
+impl Operator {
+    /// Finds the cluster at these client addresses. Everything that follows must be done within `timeout`.
+    pub fn connect(endpoints: &[String], timeout: Span) -> Result<Self, ChangeError> {
+        let cluster = find_cluster(endpoints, timeout).map_err(|why| ChangeError::Unreachable(why.to_string()))?;
+        let mut clock = Clock::default();
+        let deadline = clock.now() + timeout;
+        Ok(Self { cluster, endpoints: endpoints.iter().cloned().collect(), troubles: Vec::new(), clock, deadline })
+    }
+
+    /// The roster of the leader. Without one, that of a member in the latest epoch.
+    pub fn roster(&mut self) -> Result<Roster, ChangeError> {
+        let (mut newest, mut place): (Option<Roster>, usize) = (None, 0);
+        self.troubles.clear();
+        while let Some(endpoint) = self.endpoints.get(place).cloned() {
+            place += 1;
+            let roster = match self.roster_at(&endpoint) {
+                Ok(roster) => roster,
+                Err(why) => {
+                    self.troubles.push(format!("{endpoint}: {why}"));
+                    continue;
+                }
+            };
+            for address in roster.voters.values().filter_map(|disk| disk.addresses.client.as_ref()) {
+                if !self.endpoints.contains(address) {
+                    self.endpoints.push_back(address.clone());
+                }
+            }
+            let is_outdated = newest.as_ref().is_some_and(|newest| newest.in_force.epoch > roster.in_force.epoch);
+            if leads(&roster) && !is_outdated {
+                self.endpoints.rotate_left(place - 1);
+                return Ok(roster);
+            }
+            newest = if is_outdated { newest } else { Some(roster) };
+        }
+        newest.ok_or_else(|| ChangeError::Unreachable(self.troubles.join("; ")))
+    }
+
+    fn roster_at(&self, endpoint: &str) -> Result<Roster, String> {
+        match ask_member(self.cluster, endpoint, &ClientRequest::Roster { tag: 0 }, ROSTER_WITHIN) {
+            Ok(ClientResponse::Roster { roster, .. }) => Ok(*roster),
+            Ok(_) => Err("it gave an unexpected answer".to_owned()),
+            // It has just said which cluster it belongs to. A member closes the connection on an unknown request.
+            Err(AskError::NoAnswer(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                Err("its program is too old; upgrade it first".to_owned())
+            }
+            Err(error) => Err(io::Error::from(error).to_string()),
+        }
+    }
+
+    /// Carries out `edit`. A refusal is reported only when the time is over, because its reason may end: a new disk
+    /// catches up, or an election is decided. With `force`, the new quorums may depend on a new disk.
+    pub fn change(&mut self, edit: &Edit, force: bool) -> Result<Changed, ChangeError> {
+        let mut first: Option<Roster> = None;
+        loop {
+            let roster = self.roster()?;
+            let before = first.take().filter(|first| first.in_force.epoch == roster.in_force.epoch);
+            let before = first.insert(before.unwrap_or_else(|| roster.clone()));
+            let obstacle = match roster.edited(edit) {
+                _ if !leads(&roster) => {
+                    ChangeError::Unreachable([&self.troubles[..], &["see `ios doctor`".to_owned()]].concat().join("; "))
+                }
+                Ok(None) => return Ok(Changed { before: roster.clone(), after: roster }),
+                Ok(Some(change)) => match self.propose(&roster, &change, force) {
+                    Ok(()) => return Ok(Changed { before: before.clone(), after: self.await_epoch(&change)? }),
+                    Err(why) => ChangeError::NotDone(why),
+                },
+                Err(error @ EditError::NotJoined(_)) => ChangeError::Edit(error),
+                Err(error) => return Err(ChangeError::Edit(error)),
+            };
+            if !self.pause() {
+                return Err(obstacle);
+            }
+        }
+    }
+
+    /// Asks the leader, whose roster this is, for the change. Fails if it has certainly not proposed it.
+    fn propose(&mut self, roster: &Roster, change: &Change, force: bool) -> Result<(), String> {
+        if !change.draft.members.contains(&roster.node) {
+            return Err(self.hand_over(roster, &change.draft.members));
+        }
+        match self.ask_leader(&ClientRequest::ChangeMembers { tag: 0, change: Box::new(change.clone()), force }) {
+            Ok(ClientResponse::Refused { refusal, .. }) => Err(refusal.to_string()),
+            Err(AskError::NotDelivered(error)) => Err(format!("{} cannot be reached: {error}", roster.node)),
+            Ok(_) | Err(AskError::NoAnswer(_)) => Ok(()),
+        }
+    }
+
+    /// Asks the leader to hand over to the member in `staying` that it has heard last. Returns why the change must
+    /// wait.
+    fn hand_over(&mut self, roster: &Roster, staying: &[NodeId]) -> String {
+        let heard = staying.iter().filter_map(|id| Some((roster.voters.get(id)?.silent?, *id)));
+        let Some((_, to)) = heard.min() else {
+            return format!("{} leads, and none of the members that stay answers it", roster.node);
+        };
+        match self.ask_leader(&ClientRequest::Transfer { tag: 0, to: Some(to) }) {
+            Ok(ClientResponse::Refused { refusal, .. }) => format!("{} leads, and {refusal}", roster.node),
+            _ => format!("{} has handed over to {to}, and no time was left", roster.node),
+        }
+    }
+
+    fn ask_leader(&mut self, request: &ClientRequest) -> Result<ClientResponse, AskError> {
+        let left = self.deadline.since(self.clock.now()).max(ROSTER_WITHIN);
+        ask_member(self.cluster, self.endpoints[0].as_str(), request, left)
+    }
+
+    /// Waits until the epoch of `change` is in force. If the change names the members, that includes the first entry
+    /// of the epoch: only then may the disks of removed members be destroyed.
+    fn await_epoch(&mut self, change: &Change) -> Result<Roster, ChangeError> {
+        // The last refusal may have come just before the end of the time.
+        self.deadline = self.deadline.max(self.clock.now() + ROSTER_WITHIN);
+        loop {
+            if let Some(roster) = self.roster().ok().filter(|roster| roster.in_force.epoch >= change.epoch) {
+                if !roster.shows(change) {
+                    let epoch = roster.in_force.epoch;
+                    return Err(match epoch == change.epoch {
+                        true => ChangeError::NotDone(format!("another change came first; epoch {epoch} is in force")),
+                        false => ChangeError::Unknown(format!("a later change has led to epoch {epoch}")),
+                    });
+                }
+                if roster.level < level::MEMBERS || roster.commit_index >= roster.in_force.first {
+                    return Ok(roster);
+                }
+            }
+            if !self.pause() {
+                return Err(ChangeError::Unknown("the change has not taken effect in time".to_owned()));
+            }
+        }
+    }
+
+    /// Waits a moment. Returns false if the time is over.
+    #[expect(clippy::disallowed_methods, reason = "this client blocks")]
+    fn pause(&mut self) -> bool {
+        std::thread::sleep(PAUSE);
+        self.clock.now() < self.deadline
+    }
+}
+
+fn leads(roster: &Roster) -> bool {
+    roster.leader == Some(roster.node)
+}

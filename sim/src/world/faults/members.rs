@@ -1,0 +1,167 @@
+//! Changes of the members: disks join, an operator gives them votes and takes those of others, and removed members
+//! leave.
+
+use super::{Fault, Members, Occurrence, Replace, operators::TRANSFER};
+use crate::{
+    choice::Stream,
+    coverage::{Mark, sometimes},
+    outcome::Counter,
+    scenario::{
+        Scenario, Target,
+        argument::Argument,
+        check,
+        parse::{Words, node},
+    },
+    world::{World, item::Item, lying_disk::DiskVersion, trace_event::FaultText},
+};
+use ios_core::{
+    ids::{Epoch, NodeId, NodeSet},
+    journal,
+    membership::{Edit, Roster, Setting},
+    message::ClientRequest,
+    quorum::QuorumSpec,
+    time::Span,
+};
+use std::fmt;
+
+/// How long a machine with an empty disk takes to start.
+const JOINS_AFTER: Span = Span::millis(10);
+
+/// `n0 n2 ...`: at least one machine.
+impl Argument for NodeSet {
+    fn read(rest: &mut Words<'_>) -> Result<Self, String> {
+        let mut nodes = NodeSet::only(NodeId::read(rest)?);
+        while rest.peek().is_some_and(|word| node(word).is_ok()) {
+            nodes.insert(NodeId::read(rest)?);
+        }
+        Ok(nodes)
+    }
+
+    fn write(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.iter().try_for_each(|node| node.write(f))
+    }
+
+    fn check(&self, scenario: &Scenario, _: bool) -> Result<(), String> {
+        self.iter().try_for_each(|node| check::member(scenario, node))
+    }
+}
+
+impl Fault for Replace {
+    fn check(&self, scenario: &Scenario) -> Result<(), String> {
+        let node = self.node;
+        check::require(!scenario.core().contains(&node), || {
+            format!("{node} may wait for its vote for ever, so it must not belong to the core (liveness core=...)")
+        })
+    }
+
+    /// Rule 4 of the fault budget must allow it.
+    fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
+        if occurrence.nth == 0 || !world.has_joined(self.node) {
+            return world.budget.may_wipe(self.node, world.is_founded()) && world.join(self.node);
+        }
+        if let Some(roster) = world.roster_of(Target::Leader) {
+            world.ask_to_edit(&roster, &Edit { replace: NodeSet::only(self.node), ..Edit::default() }, false);
+        }
+        true
+    }
+
+    fn end(&self, _: &mut World, _: Occurrence, _: bool) -> bool {
+        true
+    }
+}
+
+impl Fault for Members {
+    fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
+        if let Some(roster) = world.roster_of(Target::Leader) {
+            let words = [occurrence.line as u64, u64::from(occurrence.nth)];
+            let force = world.choose.chance(500_000, Stream::Force, &words);
+            world.step_towards(&roster, self.nodes, force);
+        }
+        true
+    }
+
+    fn end(&self, _: &mut World, _: Occurrence, _: bool) -> bool {
+        true
+    }
+}
+
+impl World {
+    /// The operator's next step towards these members: to start new disks, to move the leadership to a member that
+    /// stays, or to ask for the change.
+    fn step_towards(&mut self, roster: &Roster, wanted: NodeSet, force: bool) {
+        let members: NodeSet = roster.voters.keys().copied().collect();
+        let (add, mut remove) = (wanted.difference(members), members.difference(wanted));
+        for id in add.iter() {
+            let process = &self.processes[usize::from(id.0)];
+            if process.is_spare && !process.runs() {
+                self.join(id);
+            }
+        }
+        if remove.contains(roster.node) {
+            match wanted.intersection(members).iter().next() {
+                Some(to) => return self.ask(roster.node, ClientRequest::Transfer { tag: TRANSFER, to: Some(to) }),
+                // A leader does not remove itself, so it stays until one of the new members can take over.
+                None => remove.remove(roster.node),
+            }
+        }
+        let needs_quorum = roster.in_force.draft.quorum.describes_members() && wanted != members;
+        let settings = needs_quorum.then_some(Setting::Quorum(QuorumSpec::Majority)).into_iter().collect();
+        self.ask_to_edit(roster, &Edit { add, remove, settings, ..Edit::default() }, force);
+    }
+
+    /// Gives a machine an empty disk that joins the running cluster. Returns false if no member knows the founding.
+    fn join(&mut self, id: NodeId) -> bool {
+        let founded = self.processes.iter().find_map(|process| process.node.as_ref()?.roster().founded);
+        let Some(founded) = founded else { return false };
+        if !self.crash(id, true, Some(JOINS_AFTER)) {
+            let life = self.processes[usize::from(id.0)].life;
+            self.later(Some(JOINS_AFTER), Item::Start { node: id, life });
+        }
+        let process = &mut self.processes[usize::from(id.0)];
+        process.disk.wipe();
+        (process.copied, process.disk_version, process.is_spare) = (None, DiskVersion::Current, false);
+        let word = |half| self.choose.u64(Stream::DiskNonce, &[u64::from(id.0), half, u64::from(process.life)]);
+        let random = u128::from(word(0)) << 64 | u128::from(word(1));
+        self.budget.joins(id);
+        let configuration = &self.config.as_ref().expect("set before any node starts").configuration;
+        let actions = journal::format_to_join(id, random, configuration, founded).expect("it is the same cluster");
+        for action in actions {
+            self.budget.durable(id, &action);
+            self.processes[usize::from(id.0)].disk.apply_now(action);
+        }
+        self.check(|ghost| ghost.joins(id));
+        self.outcome.counters.count(Counter::DisksReplaced);
+        self.describe(id, || FaultText {
+            label: "new disk",
+            trace: "disk is replaced by an empty one".into(),
+            story: format!("{id} gets an empty disk, which joins the cluster."),
+        });
+        true
+    }
+
+    /// A removed member stops for good. Its machine may join again with an empty disk.
+    pub(in crate::world) fn leave(&mut self, id: NodeId, epoch: Epoch) {
+        let now = self.now();
+        self.check(|ghost| ghost.leaves(now, id, epoch));
+        self.stop(id, false, None);
+        self.budget.removed(id);
+        self.processes[usize::from(id.0)].is_spare = true;
+        self.outcome.marks.insert(Mark::MemberLeft);
+        let founders = self.scenario.cluster.founders();
+        let is_gone = |id: &NodeId| self.processes[usize::from(id.0)].is_spare || self.has_joined(*id);
+        let are_gone = founders.len() > 1 && founders.iter().all(is_gone);
+        sometimes!(self.outcome, AllFoundersLeft, are_gone);
+    }
+
+    /// The machine that a client reaches at the address of `id`. Operators let the name of a removed member stand for
+    /// one that stays, because clients may know no other.
+    pub(in crate::world) fn machine_at(&self, id: NodeId) -> NodeId {
+        let process = &self.processes[usize::from(id.0)];
+        let is_member = || self.ghost.as_ref().is_none_or(|ghost| ghost.last_members().contains(&id));
+        if process.runs() && !process.paused || is_member() {
+            id
+        } else {
+            self.budget.core().iter().next().unwrap_or(id)
+        }
+    }
+}
