@@ -232,7 +232,7 @@ impl Replica {
         if confirms {
             self.index_requests.begin_round(round, index);
         }
-        turn.send(others, PeerMessage::Heartbeat { view, round, commit_index });
+        turn.send(others.union(self.links.learner_ids()), PeerMessage::Heartbeat { view, round, commit_index });
         self.confirm_rounds(turn);
     }
 
@@ -310,16 +310,16 @@ impl Replica {
         self.confirm_rounds(turn);
     }
 
-    /// Whether a phase 2 quorum has answered this leader within an election timeout.
+    /// Whether a phase 2 quorum follows this leader, as far as it can tell.
     pub(super) fn has_followers(&self, leader: &Leader, now: Time) -> bool {
-        let timeout = self.options.election_timeout;
-        let lately = |at: Time| now.since(at) < timeout;
         // Followers of a new view had no time to acknowledge it.
-        let heard: NodeSet = if lately(leader.since) {
-            self.members()
-        } else {
-            leader.acks.iter().filter(|(_, ack)| lately(ack.at)).map(|(node, _)| *node).collect()
-        };
+        now.since(leader.since) < self.options.election_timeout || self.is_acknowledged(leader, now)
+    }
+
+    /// Whether a phase 2 quorum has acknowledged a heartbeat of this leader within an election timeout.
+    pub(super) fn is_acknowledged(&self, leader: &Leader, now: Time) -> bool {
+        let lately = leader.acks.iter().filter(|(_, ack)| now.since(ack.at) < self.options.election_timeout);
+        let heard: NodeSet = lately.map(|(node, _)| *node).collect();
         self.configuration.quorums().has_phase2_quorum(heard.with(self.me))
     }
 

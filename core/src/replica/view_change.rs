@@ -339,6 +339,8 @@ impl Replica {
         } else {
             let prepare = PeerMessage::Prepare { view: promise.view, from: promise.to };
             turn.send(NodeSet::only(from), prepare);
+            // A long promise may take more round trips than fit into an election timeout.
+            self.put_off_election(turn);
         }
     }
 
@@ -451,7 +453,12 @@ impl Replica {
         if self.withheld.is_full() {
             return turn.ignore(Ignored::NotRunning);
         }
-        let message = PeerMessage::Promise(Box::new(self.promise_chunk(view, first)));
+        let chunk = self.promise_chunk(view, first);
+        if chunk.to < chunk.end {
+            // The candidate is at work, and asks for more.
+            self.put_off_election(turn);
+        }
+        let message = PeerMessage::Promise(Box::new(chunk));
         self.withheld.push(turn.journal, || Effect::Send { to: from, message: Box::new(message) });
     }
 
@@ -498,13 +505,14 @@ impl Replica {
     }
 
     /// A leader that learns of a higher promise moves to a view above it, by a full phase 1, at most once per election
-    /// timeout.
+    /// timeout. A quorum must have acknowledged it: a leader that was elected by late promises has lost its followers
+    /// already, and two leaders would depose each other for ever.
     pub(super) fn told_of_higher_promise(&mut self, turn: &mut Turn, promised: View) {
         self.highest_round = self.highest_round.max(promised.round);
         let Role::Leader(leader) = &self.role else { return };
         let lately = self.renewed.is_some_and(|at| turn.now.since(at) < self.options.election_timeout);
         // It could not make a view of its own durable, and would only lose the one that it leads.
-        if lately || !self.has_followers(leader, turn.now) || self.disk_stalls(turn) || !self.takes_part() {
+        if lately || !self.is_acknowledged(leader, turn.now) || self.disk_stalls(turn) || !self.takes_part() {
             return turn.ignore(Ignored::Duplicate);
         }
         self.renewed = Some(turn.now);
