@@ -18,7 +18,7 @@ use std::{fmt::Display, str::FromStr};
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum Cluster {
-    /// Show the configuration in force: quorum system, window and the other settings of [cluster]
+    /// Show the configuration in force: quorum system, window and the other settings of `[cluster]`
     #[command(before_help = "Example:\n  ios cluster show")]
     Show,
     /// Change settings of the running cluster. The files of its members stay as they are
