@@ -1,4 +1,4 @@
-//! The complete command that replaces a disk, for the errors of `ios serve`. The core reports what is wrong, but knows
+//! The complete command that replaces a disk, for the errors of `ios serve`. The core reports the fault, but knows
 //! neither paths nor addresses.
 
 use crate::{
@@ -11,7 +11,7 @@ use runtime::{client::ask_status, directory::DirectoryError, server::ServerError
 /// Longest wait for each other member, to find one that runs.
 const ASK_WITHIN: Span = Span::millis(250);
 
-/// What is left of a member's data.
+/// The remains of a member's data in its directory.
 #[derive(Clone, Copy)]
 enum Remains {
     Nothing,

@@ -50,7 +50,7 @@ pub struct Silence {
 }
 
 impl Silence {
-    /// Records an observation. Unless the silence has lasted for `least`, the error says what is waited for.
+    /// Records an observation. Unless the silence has lasted for `least`, the error names the reason to wait.
     pub fn check(&mut self, seen: Observation, now: Time, least: Span) -> Result<(), String> {
         let unbroken = self.observed.take().filter(|(_, latest)| now.since(*latest) <= GAP_MAX);
         match seen {
