@@ -187,7 +187,7 @@ impl Replica {
     }
 
     /// Sends the regular heartbeat. A leader with a stalled disk, or without a phase 2 quorum of followers, steps down
-    /// instead.
+    /// instead. Rounds for reads do not put it off, because steady reads would then prevent these checks.
     pub(super) fn heartbeat_due(&mut self, turn: &mut Turn) {
         let stalls = self.disk_stalls(turn);
         if stalls && self.withheld.holds_acceptance(self.log.commit_index()) {
@@ -195,6 +195,8 @@ impl Replica {
         }
         let is_alone = self.others().is_empty();
         let Role::Leader(leader) = &mut self.role else { return };
+        self.timers[Timer::Heartbeat] = turn.now + self.options.heartbeat;
+        leader.sample(self.log.commit_index(), turn.now, self.options.election_timeout);
         leader.stalls = stalls;
         if stalls && leader.opened && !is_alone && leader.window.last() <= self.log.commit_index() {
             leader.fill_until(Some(leader.window.next()));
@@ -210,15 +212,11 @@ impl Replica {
     pub(super) fn beat(&mut self, turn: &mut Turn) {
         let commit_index = self.advertised_commit_index();
         let others = self.others();
-        let heartbeat = self.options.heartbeat;
         let leader = self.role.leader();
         let index = self.read_index(leader);
         let confirms = leader.opened && self.takes_part();
         let leader = self.role.leader_mut();
-        // In every round, because the timer of the regular heartbeat never fires while reads keep starting rounds.
-        leader.sample(self.log.commit_index(), turn.now, self.options.election_timeout);
         leader.round += 1;
-        self.timers[Timer::Heartbeat] = turn.now + heartbeat;
         let (view, round) = (leader.view, leader.round);
         if self.options.has_choice() {
             leader.latency.asked(others, round, turn.now);
