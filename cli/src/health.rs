@@ -20,10 +20,19 @@ use std::{sync::mpsc::channel, time::Duration};
 
 /// Pause before the next attempt if nothing was committed: an election may be under way.
 const RETRY_EVERY: Duration = Duration::from_millis(100);
+/// Pause before a member that has not caught up is asked again.
+const CATCH_UP_EVERY: Duration = Duration::from_millis(10);
 
 pub fn run(global: &Global) -> Result<Exit, Failure> {
     let health = ClusterHealth::check(global)?;
-    let lines = health.lines();
+    let mut lines = health.lines();
+    let mut clock = Clock::default();
+    let deadline = clock.now() + global.timeout;
+    let wait = || {
+        pause(CATCH_UP_EVERY);
+        clock.now() < deadline
+    };
+    health.await_members(&mut lines, wait, |member| member.ask_again(global));
     match global.output.unwrap_or(Format::Table) {
         Format::Json => line(Value::from_iter(lines.iter().map(Line::to_json))),
         Format::Table | Format::Wide => {
@@ -55,8 +64,6 @@ impl ClusterHealth {
     pub fn check(global: &Global) -> Result<Self, Failure> {
         let mut clock = Clock::default();
         let deadline = clock.now() + global.timeout;
-        // No message is ever sent: the channel serves as a timer.
-        let (_never, nothing) = channel::<()>();
         loop {
             let members = ask_all(global)?;
             let left = deadline.since(clock.now());
@@ -64,7 +71,31 @@ impl ClusterHealth {
             if commit.is_ok() || clock.now() >= deadline {
                 return Ok(Self { members, commit });
             }
-            let _ = nothing.recv_timeout(RETRY_EVERY.min(until(clock.now(), deadline)));
+            pause(RETRY_EVERY.min(until(clock.now(), deadline)));
+        }
+    }
+
+    /// Waits until each healthy member has applied everything that the leader had committed, because an operator may
+    /// stop another member next. `wait` pauses, and returns false when the time is over.
+    fn await_members(
+        &self,
+        lines: &mut [Line],
+        mut wait: impl FnMut() -> bool,
+        mut ask_again: impl FnMut(&Member) -> Member,
+    ) {
+        let Some(committed) = leader(&self.members).and_then(Member::status).map(|it| it.commit_index) else { return };
+        let lags = |member: &Member| member.status().is_some_and(|status| status.applied < committed);
+        let healthy = self.members.iter().zip(lines).filter(|(_, line)| line.trouble.is_none());
+        let mut lagging: Vec<_> = healthy.filter(|(member, _)| lags(member)).collect();
+        while !lagging.is_empty() && wait() {
+            lagging.retain_mut(|(member, line)| {
+                let again = ask_again(member);
+                line.trouble = again.answer.as_ref().err().map(|why| format!("it has stopped answering: {why}"));
+                line.trouble.is_none() && lags(&again)
+            });
+        }
+        for (_, line) in lagging {
+            line.trouble = Some(format!("it has not caught up with index {committed}; wait, or raise --timeout"));
         }
     }
 
@@ -88,6 +119,12 @@ impl ClusterHealth {
         };
         members.chain([cluster]).collect()
     }
+}
+
+fn pause(time: Duration) {
+    // No message is ever sent: the channel serves as a timer.
+    let (_never, nothing) = channel::<()>();
+    let _ = nothing.recv_timeout(time);
 }
 
 /// Opens and closes a session at the leader. This changes no data, but both are committed like any write, so a quorum
@@ -163,6 +200,7 @@ impl Line {
 mod tests {
     use super::*;
     use crate::diagnosis::sample::{member, silent};
+    use ios_core::ids::Index;
 
     #[test]
     fn each_line_names_a_member_and_why_it_is_unhealthy() {
@@ -175,6 +213,20 @@ mod tests {
             "{lines:?}"
         );
         assert_eq!(lines[2], "cluster healthy took=1.2ms");
+    }
+
+    #[test]
+    fn a_member_is_healthy_only_once_it_has_caught_up() {
+        let at = |applied| member(1, |report| report.status.applied = Index(applied));
+        let health = ClusterHealth { members: vec![member(0, |_| ()), at(3)], commit: Ok(Span::millis(1)) };
+        let trouble = |answers: Vec<Member>| {
+            let (mut lines, mut rounds, mut answers) = (health.lines(), 0..answers.len(), answers.into_iter());
+            health.await_members(&mut lines, || rounds.next().is_some(), |_| answers.next().unwrap());
+            lines.into_iter().find_map(|line| line.trouble)
+        };
+        assert_eq!(trouble(vec![at(9), at(10)]), None);
+        assert!(trouble(vec![at(8), at(9)]).unwrap().starts_with("it has not caught up with index 10"));
+        assert!(trouble(vec![at(9), silent(1)]).unwrap().starts_with("it has stopped answering"));
     }
 
     #[test]

@@ -133,6 +133,11 @@ impl Member {
         Self { endpoint, node, answer, took, ahead_ns, is_connected, start: None }
     }
 
+    /// A newer report of this member.
+    pub fn ask_again(&self, global: &Global) -> Self {
+        Self::ask(self.endpoint.clone(), global.timeout.min(REPORT_TIMEOUT))
+    }
+
     /// " on its machine, NAME", to be put after a command. Empty if that is this machine.
     pub fn on_machine(&self) -> String {
         let elsewhere = self.start.as_ref().filter(|start| !start.is_here);
