@@ -57,6 +57,7 @@ struct DataDirectory {
     damaged_slots: Vec<usize>,
     /// Whether its member never votes again.
     is_sealed: bool,
+    has_damaged_genesis: bool,
     identity: Identity,
     recovered: Recovered,
     files: Vec<File>,
@@ -75,10 +76,10 @@ struct File {
 
 impl DataDirectory {
     fn read(path: &Path) -> Result<Self, Failure> {
-        let mut directory =
+        let mut opened =
             Directory::open_to_read(path).map_err(|error| Failure::server(ServerError::Directory(error)))?;
         let damaged = |error: JournalError| Failure::new(Exit::Disk, format!("{}: {error}", path.display()));
-        let mut directory = Unsealed::new(&mut directory);
+        let mut directory = Unsealed::new(&mut opened);
         let listed = directory.files().map_err(|error| damaged(JournalError::Listing(error)))?;
         let mut files = Vec::new();
         let (mut identity_damage, mut identity) = (Vec::new(), None);
@@ -96,10 +97,11 @@ impl DataDirectory {
         }
         let identity = identity.ok_or_else(|| damaged(JournalError::IdentityMissing))?;
         let options = JournalOptions::default();
-        let opened = Journal::open(identity.node, identity.genesis, options, &mut directory);
-        let (_, recovered) = opened.map_err(damaged)?;
+        let (_, recovered) =
+            Journal::open(identity.node, identity.genesis, options, &mut directory).map_err(damaged)?;
         let is_sealed = directory.is_sealed();
-        Ok(Self { damaged_slots: identity_damage, is_sealed, identity, recovered, files })
+        let has_damaged_genesis = opened.has_damaged_genesis(&identity);
+        Ok(Self { damaged_slots: identity_damage, is_sealed, has_damaged_genesis, identity, recovered, files })
     }
 
     fn problems(&self) -> Vec<String> {
@@ -107,6 +109,13 @@ impl DataDirectory {
         let mut problems = Vec::new();
         if !self.damaged_slots.is_empty() {
             problems.push(format!("identity: copies {:?} are damaged; the others agree", self.damaged_slots));
+        }
+        if self.has_damaged_genesis {
+            problems.push(
+                "genesis: damaged; copy this file from another member, or start the member once with the [cluster] and \
+                 [[member]] settings that founded the cluster"
+                    .to_owned(),
+            );
         }
         if *base > Index::ZERO && snapshot.is_none() {
             problems.push(format!(

@@ -203,6 +203,13 @@ impl Directory {
         perform([Step::Write(self.path.join(GENESIS), genesis.encode()), Step::Sync(self.path.clone())])
     }
 
+    /// Whether the directory records a first configuration that is unreadable, or not the one that its identity names.
+    /// Directories of older versions record none.
+    pub fn has_damaged_genesis(&self, identity: &Identity) -> bool {
+        let is_own = self.recorded_genesis().is_some_and(|recorded| identity.has_genesis(recorded.genesis_hash()));
+        !is_own && self.path.join(GENESIS).exists()
+    }
+
     fn recorded_genesis(&self) -> Option<Configuration> {
         Configuration::decode(&retry_on_shortage(|| fs::read(self.path.join(GENESIS))).ok()?)
     }

@@ -72,6 +72,18 @@ fn a_corrupt_record_is_reported_until_a_peer_has_repaired_it() {
 }
 
 #[test]
+fn a_damaged_genesis_is_reported_until_it_is_copied_from_another_member() {
+    let mut cluster = Cluster::start(3, "");
+    let data = cluster.data(0);
+    stop(&mut cluster, 0);
+    fs::write(data.join("genesis"), "nonsense").unwrap();
+    let (code, text) = ios(&["fsck"], &data);
+    assert!(code == 8 && text.contains("genesis: damaged; copy this file"), "{code} {text}");
+    fs::copy(cluster.data(1).join("genesis"), data.join("genesis")).unwrap();
+    assert_eq!(ios(&["fsck"], &data).0, 0);
+}
+
+#[test]
 fn a_directory_without_data_is_refused() {
     let folder = tempfile::tempdir().unwrap();
     let (code, text) = ios(&["fsck"], folder.path());
