@@ -376,7 +376,7 @@ impl Display for Fact {
                 flag(f, "founded", identity.founded.is_some())
             }
             Fact::Newest { segment } => write!(f, "newest={segment}"),
-            Fact::Snapshot { index, .. } => write!(f, "snapshot={index}"),
+            Fact::Snapshot(seal) => write!(f, "snapshot={}", seal.index),
         }
     }
 }

@@ -48,10 +48,11 @@ oracles! {
     Floor = "floor",
     /// A view is led only by its owner, in a single incarnation, and only with the promises of a phase 1 quorum.
     Leadership = "leadership",
-    /// Batches are applied in order without a gap, and states agree at equal index.
+    /// Batches are applied in order without a gap, and states and snapshots agree at equal index.
     Application = "application",
     /// An epoch has one configuration, and decides only its own stretch of the log. A member enters it only when it
-    /// durably has everything before, and knows that as committed.
+    /// durably has everything before, and knows that as committed. Only its voters vote, and a new disk numbers its
+    /// questions above those of the disk that it replaces.
     Epoch = "epoch",
     /// Nothing is proposed beyond the chosen prefix plus the window.
     Window = "window",

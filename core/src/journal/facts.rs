@@ -2,7 +2,7 @@
 //! independently, and `ios inspect` to show a log.
 
 use super::{
-    Identity, identity,
+    Identity, SnapshotSeal, identity,
     record::{HEADER, Header, Kind, RECORD_MAGIC, SLOT, SLOT_MAGIC, footprint},
     segment,
 };
@@ -47,8 +47,8 @@ pub enum Fact {
     Identity(Identity),
     /// The newest segment in use. Segments with higher numbers are leftovers.
     Newest { segment: u64 },
-    /// A snapshot replaces everything up to `index`.
-    Snapshot { index: Index, state_hash: u64 },
+    /// A snapshot replaces everything up to its index.
+    Snapshot(SnapshotSeal),
 }
 
 /// A fact, and its position in the file.
@@ -74,8 +74,7 @@ pub fn extents(file: FileId, writes: &[(u64, Bytes)]) -> Vec<Extent> {
             let offset = writes.iter().map(|(offset, _)| *offset).min().unwrap_or(0);
             let length = writes.iter().map(|(_, bytes)| bytes.len() as u64).sum();
             let facts = [Fact::Identity(stored.identity), Fact::Newest { segment: stored.newest }];
-            let snapshot =
-                stored.snapshot.map(|seal| Fact::Snapshot { index: seal.index, state_hash: seal.state_hash });
+            let snapshot = stored.snapshot.map(Fact::Snapshot);
             facts.into_iter().chain(snapshot).map(|fact| Extent { offset, length, fact }).collect()
         }),
         FileId::Snapshot(_) => Vec::new(),

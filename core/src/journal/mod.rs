@@ -123,7 +123,7 @@ pub use options::{JournalOptions, Persistence, Seal};
 pub use record::Record;
 pub use seal::{Unsealed, seal};
 pub use segment::segment_bytes_min;
-pub use snapshot::{READS_MAX, SnapshotSeal, checksum};
+pub use snapshot::{BlockRead, READS_MAX, SnapshotSeal, checksum};
 
 use crate::{
     batch::Batch,

@@ -18,13 +18,19 @@
 //!
 //! The blocks of a snapshot are written one at a time, each with its own sync, so that group commits meanwhile still
 //! complete quickly. While the node runs, a snapshot is read by block, to be sent to a peer.
+//!
+//! A damaged snapshot is taken again. If the state has not changed, the new one has the same file name, and the member
+//! has no snapshot until it is complete. So a read error alone does not count as damage: it may be transient.
 
 use super::{Identity, Journal, block::BLOCK};
 use crate::{
     ids::{DiskNonce, Index, NodeId, OpId},
     interface::{DiskAction, DiskError, DiskResult, FileId, Output, ReadDisk},
 };
-use alloc::{collections::VecDeque, vec::Vec};
+use alloc::{
+    collections::{BTreeMap, VecDeque},
+    vec::Vec,
+};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -34,6 +40,8 @@ const MAGIC: [u8; 4] = *b"ioSn";
 const FRAME: usize = 16;
 /// Maximum number of block reads in progress: one for every peer of the largest cluster.
 pub const READS_MAX: usize = 16;
+/// A block counts as damaged after this many read errors in a row.
+const READ_ERRORS_MAX: u8 = 3;
 /// Maximum number of obsolete files kept to become the next segments. Snapshots do not end where segments do: for a
 /// while no file is freed, then two at once. If only one were kept, every other segment would be a new file.
 const SPARES_MAX: usize = 2;
@@ -69,6 +77,16 @@ impl SnapshotSeal {
 /// The checksum of a stream after one more block. `before` is the checksum of the blocks before it, 0 at the start.
 pub fn checksum(before: u64, block: &[u8]) -> u64 {
     xxh3_64_with_seed(block, before)
+}
+
+/// The result of reading a block of a snapshot.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum BlockRead {
+    Done(Bytes),
+    /// The disk reported an error. The reader should try again later.
+    Failed,
+    /// The checksum is wrong, or the disk keeps reporting errors.
+    Damaged,
 }
 
 /// The header at the start of the file.
@@ -146,8 +164,10 @@ pub(super) struct Snapshots {
     pub(super) doomed: VecDeque<FileId>,
     /// Block reads in progress.
     pub(super) reads: Vec<(OpId, SnapshotSeal, u64)>,
-    /// Blocks that have been read; `None` for one that cannot be read.
-    pub(super) read: VecDeque<(SnapshotSeal, u64, Option<Bytes>)>,
+    /// Block reads that have ended.
+    pub(super) read: VecDeque<(SnapshotSeal, u64, BlockRead)>,
+    /// The number of read errors in a row, by snapshot index and block number.
+    pub(super) read_errors: BTreeMap<(Index, u64), u8>,
     /// All segments in use except the current one, ascending, each with the highest index in it.
     pub(super) segments: Vec<(u64, Index)>,
     /// Those filled by this incarnation whose file can be reused, ascending.
@@ -180,15 +200,20 @@ impl Snapshots {
         draft.or(stray.map(|(_, file)| *file)).or(read.map(|(_, seal, _)| file_of(seal)))
     }
 
-    /// Handles a completed block read. A failed read is reported like a damaged block and never stops the node.
+    /// Handles a completed block read. A failed read never stops the node.
     pub(super) fn was_read(&mut self, op: OpId, result: &DiskResult) -> bool {
         let Some(place) = self.reads.iter().position(|(read, _, _)| *read == op) else { return false };
         let (_, seal, number) = self.reads.swap_remove(place);
-        let bytes = match result {
-            DiskResult::Read(bytes) => unframe(&seal, number, bytes),
-            DiskResult::Done | DiskResult::Failed(_) => None,
+        let errors = self.read_errors.remove(&(seal.index, number)).unwrap_or(0) + 1;
+        let read = match result {
+            DiskResult::Read(bytes) => unframe(&seal, number, bytes).map_or(BlockRead::Damaged, BlockRead::Done),
+            DiskResult::Failed(_) if errors < READ_ERRORS_MAX => {
+                self.read_errors.insert((seal.index, number), errors);
+                BlockRead::Failed
+            }
+            DiskResult::Done | DiskResult::Failed(_) => BlockRead::Damaged,
         };
-        self.read.push_back((seal, number, bytes));
+        self.read.push_back((seal, number, read));
         true
     }
 
@@ -351,6 +376,7 @@ impl Journal {
             self.has_room();
             self.snapshots.current = Some(draft.seal);
             self.snapshots.sealed = Some(draft.seal);
+            self.snapshots.read_errors.clear();
             let oldest = self.identity.stored.oldest;
             let gone = self.snapshots.segments.partition_point(|(segment, _)| *segment < oldest);
             let segments: Vec<u64> = self.snapshots.segments.drain(..gone).map(|(segment, _)| segment).collect();
@@ -394,8 +420,8 @@ impl Journal {
         true
     }
 
-    /// The next block that has been read: its snapshot, its number, and its content, or `None` if it cannot be read.
-    pub fn take_read(&mut self) -> Option<(SnapshotSeal, u64, Option<Bytes>)> {
+    /// The next block read that has ended: the snapshot, the block's number, and the result.
+    pub fn take_read(&mut self) -> Option<(SnapshotSeal, u64, BlockRead)> {
         self.snapshots.read.pop_front()
     }
 

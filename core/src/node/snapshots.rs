@@ -11,8 +11,8 @@ use super::{Node, Phase};
 use crate::{
     ids::{ConnectionId, Index},
     interface::{Note, Output},
-    journal::SnapshotSeal,
-    message::{ClientRequest, ClientResponse, DurableSnapshot, Refusal},
+    journal::{BlockRead, SnapshotSeal},
+    message::{ClientRequest, ClientResponse, DurableSnapshot, Refusal, RequestKey},
     replica::{Replica, snapshot::Arrived},
     service::{
         Service,
@@ -221,19 +221,23 @@ impl<S: Service> Node<S> {
 
     /// Passes each block that the disk has read to the client or peer that waits for it.
     fn pass_on_blocks(&mut self, out: &mut Vec<Output>) {
-        while let Some((seal, number, data)) = self.journal.take_read() {
-            if data.is_none() {
+        while let Some((seal, number, read)) = self.journal.take_read() {
+            if read == BlockRead::Damaged {
                 self.journal.distrust_snapshot(&seal);
                 out.push(Output::Note(Note::SnapshotLost { index: seal.index }));
             }
             let waits = |copied: &mut Copied| copied.seal == seal && copied.number == number;
             let Some(Copied { connection, tag, .. }) = self.copies.extract_if(.., waits).next() else {
-                self.with_turn(out, |replica, turn| replica.send_block(turn, seal, number, data));
+                self.with_turn(out, |replica, turn| replica.send_block(turn, seal, number, read));
                 continue;
             };
-            let response = match data {
-                Some(payload) => ClientResponse::SnapshotBlock { tag, payload },
-                None => self.tell_snapshot(tag, self.journal.snapshot().copied()),
+            let response = match read {
+                BlockRead::Done(payload) => ClientResponse::SnapshotBlock { tag, payload },
+                // The client asks again after a pause.
+                BlockRead::Failed => {
+                    ClientResponse::Refused { request: RequestKey::Tag(tag), refusal: Refusal::Overloaded }
+                }
+                BlockRead::Damaged => self.tell_snapshot(tag, self.journal.snapshot().copied()),
             };
             out.push(Output::Reply { connection, response });
         }

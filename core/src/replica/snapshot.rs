@@ -38,7 +38,7 @@ use crate::{
     configuration::ConfigurationHistory,
     ids::{Index, NodeId, NodeSet},
     interface::{Ignored, Note, StepDown},
-    journal::SnapshotSeal,
+    journal::{BlockRead, SnapshotSeal},
     message::PeerMessage,
     options::{Options, Persistence, SNAPSHOT_BLOCK_MAX},
     time::{Span, Time},
@@ -336,11 +336,11 @@ impl Replica {
         }
     }
 
-    /// Sends a block that the disk has read, or failed to read, to the peer that waits for it.
-    pub fn send_block(&mut self, turn: &mut Turn, seal: SnapshotSeal, number: u64, data: Option<Bytes>) {
+    /// Sends a block that the disk has read to the peer that waits for it. After a failed read the peer asks again.
+    pub fn send_block(&mut self, turn: &mut Turn, seal: SnapshotSeal, number: u64, read: BlockRead) {
         let waits = |(_, of, which): &mut (NodeId, SnapshotSeal, u64)| *of == seal && *which == number;
         let Some((to, _, _)) = self.snapshots.sending.extract_if(.., waits).next() else { return };
-        if let Some(data) = data {
+        if let BlockRead::Done(data) = read {
             turn.send(NodeSet::only(to), PeerMessage::SnapshotChunk { seal: Box::new(seal), number, data });
         }
     }

@@ -135,6 +135,7 @@ fn interrupted(draw: &mut Draw, scenario: &mut Scenario) {
 
 /// In the first epoch every member is a phase 1 quorum, so a participant confirms reads alone. One of them stores the
 /// last entry of the epoch, and hears late that it is committed. Meanwhile the others go on writing without it.
+/// Sometimes they compact their logs, and it learns the end of the epoch from a snapshot.
 fn outlived(draw: &mut Draw, scenario: &mut Scenario) {
     if scenario.cluster.nodes < 3 || !suits(scenario, &QuorumSpec::AllIn) || !suits(scenario, &QuorumSpec::Majority) {
         return;
@@ -142,13 +143,19 @@ fn outlived(draw: &mut Draw, scenario: &mut Scenario) {
     let Scenario { cluster, workload, overrides, plan, .. } = scenario;
     (cluster.quorum, cluster.window) = (QuorumSpec::AllIn, 1);
     (cluster.options.participant_read, cluster.options.explicit_commit) = (true, false);
+    cluster.clients = cluster.clients.max(cluster.nodes);
     (workload.reads, workload.participant) = (Percent(50), Percent(100));
     (workload.ops, workload.think) = (workload.ops.max(200), (Span::ZERO, Span::millis(4)));
     let (timeout, members) = (cluster.options.election_timeout.0, cluster.members());
     let settings = Settings { values: vec![Setting::Quorum(QuorumSpec::Majority)], level: None };
     let deaf = *draw.pick(&members);
-    let after = Span(draw.log_time(Span::millis(1).0, Span::millis(50).0));
+    // The change comes when the clients are at work, and before the leader misses answers to delayed heartbeats.
+    let after = Span(draw.time(timeout / 4, timeout * 3 / 4));
     let fate = MessageFate::Delay(Span(draw.log_time(timeout / 4, timeout / 2)));
+    let by_snapshot = draw.coin();
+    if by_snapshot {
+        (cluster.options.snapshot_interval, cluster.options.snapshot_block) = (draw.range(1, 4), 4096);
+    }
     for leader in members.into_iter().filter(|node| *node != deaf) {
         let condition = when(Who::Node(leader), EventKind::OpensWindow, 1, after);
         plan.push(Line { condition, action: Change { node: Target::It, settings: settings.clone() }.into() });
@@ -162,6 +169,11 @@ fn outlived(draw: &mut Draw, scenario: &mut Scenario) {
         let (from, to) = (Some(End::Node(leader)), Some(End::Node(deaf)));
         let late = |(kind, view)| Override::Message { from, to, kind: Some(kind), view, index: None, nth: None, fate };
         overrides.extend(news.map(late));
+        if by_snapshot {
+            let (kind, view) = (Some(MessageKind::Heartbeat), Some(View { round: 1, node: leader }));
+            let fate = MessageFate::Delay(Span(timeout * 2));
+            overrides.insert(0, Override::Message { from, to, kind, view, index: None, nth: None, fate });
+        }
     }
 }
 

@@ -29,7 +29,7 @@ pub(super) fn rare(draw: &mut Draw, scenario: &mut Scenario) {
         2 => stale_answers(draw, scenario),
         3 => late_leader_news(draw, scenario),
         4 => abandoned_candidacies(draw, scenario),
-        _ => patient_clients(scenario),
+        _ => patient_clients(draw, scenario),
     }
 }
 
@@ -149,8 +149,8 @@ fn abandoned_candidacies(draw: &mut Draw, scenario: &mut Scenario) {
 
 /// Clients whose connections lose nothing and that never abandon an attempt: every accepted request must be answered in
 /// the end. Therefore no fault may prevent connections to a member, and clients start after the cluster has been
-/// founded.
-fn patient_clients(scenario: &mut Scenario) {
+/// founded. Some of them stop taking answers just when a read is being confirmed.
+fn patient_clients(draw: &mut Draw, scenario: &mut Scenario) {
     use Action::{Partition, Pause, PauseClient, Skew, SlowDown, Transfer};
     let Scenario { cluster, client_network, plan, liveness, overrides, .. } = scenario;
     if cluster.lease.is_some() {
@@ -168,6 +168,11 @@ fn patient_clients(scenario: &mut Scenario) {
         condition: Condition::At(Time::ZERO),
         action: faults::PauseClient { client: ClientId(client), lasting: Some(Span::millis(100)).into() }.into(),
     }));
+    for client in (0..cluster.clients).map(ClientId) {
+        let condition = when(Who::Any, EventKind::NotesRead, None, draw.log(1, 16) as u32, 0);
+        let lasting = Some(Span(draw.log_time(Span::millis(10).0, Span::millis(200).0))).into();
+        plan.push(Line { condition, action: faults::PauseClient { client, lasting }.into() });
+    }
     *liveness = Liveness::Core { nodes: Vec::new(), within: Span::secs(30) };
     (cluster.client_retry, cluster.client_deadline) = (Span::secs(60), Span::secs(120));
     cluster.session_ttl = Span::secs(240);
@@ -240,7 +245,7 @@ mod tests {
 
     #[test]
     fn patient_clients_are_answered_by_whomever_they_asked_first() {
-        let (scenarios, sum) = run_seeds(|_, scenario| patient_clients(scenario));
+        let (scenarios, sum) = run_seeds(patient_clients);
         let is_patient = |scenario: &&Scenario| scenario.cluster.client_retry == Span::secs(60);
         assert!(scenarios.iter().filter(is_patient).count() > 10);
         assert!(sum.get(Counter::Forwards) > 0 && sum.get(Counter::QuorumReads) > 0);

@@ -25,6 +25,8 @@ pub struct Member {
     pub snapshot: Index,
     /// The highest commit index in a durable record.
     pub recorded: Index,
+    /// The highest index of a durable acceptance.
+    pub accepted: Index,
     /// The disk id that it has announced.
     pub nonce: Option<DiskNonce>,
     /// Whether that disk has joined the running cluster. It votes once a change names it.
@@ -36,6 +38,10 @@ pub struct Member {
     pub told: BTreeMap<(NodeId, Epoch), u64>,
     /// For each leader: the view of the latest heartbeat acknowledgement, and the event at which it was sent.
     pub followed: BTreeMap<NodeId, (View, u64)>,
+    /// The highest number of a question to a peer, in any incarnation of this disk.
+    question: u64,
+    /// The same for the disks that this one has replaced. Answers to their questions may still arrive.
+    inherited_question: Option<u64>,
     /// The index with whose state the cluster began.
     base: Index,
     /// For each index above the base: the batch durably recorded as committed, and the event since which it is.
@@ -83,6 +89,8 @@ pub struct AskedRead {
     pub executed: Index,
     /// The epoch of the member that it arrived at.
     pub epoch: Epoch,
+    /// The highest index that this member had accepted; zero if its log was incomplete.
+    pub accepted: Index,
 }
 
 impl Life {
@@ -143,11 +151,14 @@ impl Member {
             incarnation: Incarnation::default(),
             snapshot: Index::ZERO,
             recorded: Index::ZERO,
+            accepted: Index::ZERO,
             nonce: None,
             joined: false,
             vouched: View::ZERO,
             told: BTreeMap::new(),
             followed: BTreeMap::new(),
+            question: 0,
+            inherited_question: None,
             base: Index::ZERO,
             committed: Vec::new(),
             life: Life::default(),
@@ -163,7 +174,21 @@ impl Member {
     pub fn successor(&self) -> Self {
         let Self { node, pledged, base, ref told, ref followed, .. } = *self;
         let (told, followed) = (told.clone(), followed.clone());
-        Self { pledged, base, joined: true, told, followed, ..Self::new(node) }
+        let inherited_question = self.inherited_question.max(Some(self.question));
+        Self { pledged, base, joined: true, told, followed, inherited_question, ..Self::new(node) }
+    }
+
+    /// It sends a question whose answer names only this number and an incarnation. Each disk counts its incarnations
+    /// from the start, so the number must be above those of earlier disks.
+    pub fn ask(&mut self, number: u64) -> Result<(), Finding> {
+        self.question = self.question.max(number);
+        match self.inherited_question.filter(|highest| number <= *highest) {
+            None => Ok(()),
+            Some(highest) => Err((
+                Oracle::Epoch,
+                format!("{} asks question {number}; a disk that it replaces has asked up to {highest}", self.node),
+            )),
+        }
     }
 
     pub fn node(&self) -> NodeId {
@@ -182,9 +207,9 @@ impl Member {
 
     /// Sets the durable state back to `before`. Statements made since then remain.
     pub fn forget(&mut self, before: Member) {
-        let Member { promised, snapshot, recorded, vouched, committed, .. } = before;
+        let Member { promised, snapshot, recorded, accepted, vouched, committed, .. } = before;
         (self.promised, self.snapshot, self.recorded) = (promised, snapshot, recorded);
-        (self.vouched, self.committed) = (vouched, committed);
+        (self.accepted, self.vouched, self.committed) = (accepted, vouched, committed);
     }
 
     /// A commit record became durable. The log has already checked the index and the batch.

@@ -91,20 +91,24 @@ impl Ghost {
             PeerMessage::ReadIndex { index: Some(index), .. } => self.refers(node, to, *index),
             // The promise named here only makes the receiver try a higher view, so it need not be durable.
             PeerMessage::PreVoteReply { .. } | PeerMessage::Reject { .. } => Ok(()),
-            PeerMessage::Forward { batch, .. } => self.batch(node, batch),
+            PeerMessage::Forward { nonce, batch } => self.batch(node, batch).and(self.asks(node, nonce.1)),
+            PeerMessage::ReadIndexAsk { nonce } | PeerMessage::HighWaterAsk { nonce } => self.asks(node, nonce.1),
             PeerMessage::Standing(standing) => self.check_commit_index(node, "Standing", standing.commit_index),
             PeerMessage::SnapshotOffer { seal } => self.offers(node, seal),
             PeerMessage::SnapshotChunk { seal, .. } => self.offers(node, seal),
             PeerMessage::Refused { .. }
-            | PeerMessage::ReadIndexAsk { .. }
             | PeerMessage::ReadIndex { index: None, .. }
             | PeerMessage::Fetch { .. }
             | PeerMessage::Forwarded { .. }
-            | PeerMessage::HighWaterAsk { .. }
             | PeerMessage::SnapshotAsk { .. }
             | PeerMessage::SnapshotAck { .. }
             | PeerMessage::Launched(_) => Ok(()),
         }
+    }
+
+    fn asks(&mut self, node: NodeId, number: u64) -> Result<(), Finding> {
+        self.checks.count(Oracle::Epoch);
+        self.member(node).ask(number)
     }
 
     /// A node offers a snapshot or sends a part of it.
@@ -213,6 +217,9 @@ impl Ghost {
     ) -> Result<(), Finding> {
         let at = self.events;
         self.member(node).told.extend(to.iter().map(|reader| ((reader, epoch), at)));
+        if !self.votes(node, epoch)? {
+            return Err((Oracle::Epoch, format!("{node} answers a quorum read, and has no vote in epoch {epoch}")));
+        }
         self.knows_itself(node, Oracle::Read, "says how far its log goes")?;
         self.check_commit_index(node, "HighWater", commit_index)?;
         self.covers(node, high)
@@ -334,12 +341,17 @@ impl Ghost {
         self.sees(node, asked)?;
         let mut told = NodeSet::EMPTY;
         for epoch in (asked.epoch.0..=self.promised(node).epoch().0).map(Epoch) {
+            let stretch = self.log.epochs().of(epoch)?;
+            // A reader that holds the last entry waits for the end of the epoch. The next one may be at work by then.
+            if stretch.last.is_some_and(|last| asked.accepted >= last) {
+                continue;
+            }
             let tells = |id: &NodeId| {
                 let at = self.members[usize::from(id.0)].told.get(&(node, epoch));
                 *id == node && !self.losses.is_incomplete(node) || at.is_some_and(|at| *at > asked.at)
             };
             told = self.everyone.iter().filter(tells).collect();
-            if self.log.epochs().of(epoch)?.quorums.phase1(told) {
+            if stretch.quorums.phase1(told) {
                 return Ok(());
             }
         }

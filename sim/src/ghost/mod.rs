@@ -36,7 +36,7 @@ use ios_core::{
     configuration::Configuration,
     ids::{ConnectionId, Digest, Epoch, Incarnation, Index, NodeId, NodeSet, Revision, Sequence, SessionId, View},
     interface::Note,
-    journal::{Fact, Recovered},
+    journal::{Fact, Recovered, SnapshotSeal},
     message::{ClientRequest, ClientResponse, PeerMessage, ReadMode},
     options::Options,
     time::{Span, Time},
@@ -88,6 +88,8 @@ pub struct Ghost {
     /// For each view that had a leader: the leader's incarnation at that time.
     led: BTreeMap<View, u64>,
     effects: BTreeMap<(SessionId, Sequence), Effect>,
+    /// The first durable snapshot of each index.
+    seals: BTreeMap<Index, SnapshotSeal>,
     /// The highest index executed anywhere.
     executed: Index,
     stamps: Stamps,
@@ -115,6 +117,7 @@ impl Ghost {
             outcasts: NodeSet::EMPTY,
             led: BTreeMap::new(),
             effects: BTreeMap::new(),
+            seals: BTreeMap::new(),
             executed: Index::ZERO,
             stamps: Stamps::default(),
             losses: Losses::default(),
@@ -297,7 +300,7 @@ impl Ghost {
                 member.recorded = member.recorded.max(index);
                 self.check_commit_index(node, "records", index)
             }
-            Fact::Snapshot { index, state_hash } => self.sealed(node, index, state_hash),
+            Fact::Snapshot(seal) => self.sealed(node, seal),
             // Slot records only repeat what the bodies say, and notes about lost records do not prove an acceptance.
             Fact::Unknown { .. } | Fact::Loss | Fact::Whole | Fact::Slot { .. } | Fact::Newest { .. } => Ok(()),
         };
@@ -356,7 +359,9 @@ impl Ghost {
             ClientRequest::StaleRead { tag, .. } => (*tag, ReadMode::Stale),
             _ => return,
         };
-        let asked = AskedRead { mode, at: self.events, executed: self.executed, epoch: self.promised(node).epoch() };
+        let accepted = if self.losses.is_incomplete(node) { Index::ZERO } else { self.member(node).accepted };
+        let epoch = self.promised(node).epoch();
+        let asked = AskedRead { mode, at: self.events, executed: self.executed, epoch, accepted };
         self.member(node).life.ask(connection, tag, asked);
     }
 

@@ -5,7 +5,7 @@ use crate::oracle::Oracle;
 use ios_core::{
     configuration::Lease,
     ids::{Digest, Epoch, Incarnation, Index, NodeId, NodeSet, View},
-    journal::{Entered, Identity},
+    journal::{Entered, Identity, SnapshotSeal},
     time::Span,
 };
 
@@ -16,7 +16,9 @@ impl Ghost {
         self.checks.count(Oracle::Acceptance);
         self.checks.count(Oracle::Epoch);
         let news = self.log.accept(node, view, index, digest)?;
-        let (vouched, entered) = (self.member(node).vouched, self.member(node).promised.epoch());
+        let member = self.member(node);
+        member.accepted = member.accepted.max(index);
+        let (vouched, entered) = (member.vouched, member.promised.epoch());
         if view.epoch() > entered {
             return Err((
                 Oracle::Epoch,
@@ -131,10 +133,16 @@ impl Ghost {
     }
 
     /// A snapshot became durable. It must cover a chosen prefix and hold the state that this prefix produces
-    /// everywhere.
-    pub(super) fn sealed(&mut self, node: NodeId, index: Index, state_hash: u64) -> Result<(), Finding> {
+    /// everywhere. All snapshots of an index must have the same bytes, because the state hash does not cover a pending
+    /// configuration, and because one member may finish the transfer of another.
+    pub(super) fn sealed(&mut self, node: NodeId, seal: SnapshotSeal) -> Result<(), Finding> {
+        let SnapshotSeal { index, state_hash, .. } = seal;
         self.check_commit_index(node, "snapshot", index)?;
         self.is_state(node, "has a snapshot of", index, state_hash)?;
+        let first = *self.seals.entry(index).or_insert(seal);
+        if first.length != seal.length || first.block == seal.block && first.checksum != seal.checksum {
+            return Err((Oracle::Application, format!("{node} has a snapshot of {index} that differs from another")));
+        }
         let member = self.member(node);
         member.snapshot = member.snapshot.max(index);
         Ok(())
@@ -255,6 +263,13 @@ impl Ghost {
         let view = self.members[usize::from(node.0)].life.led.ok_or_else(no_lease)?;
         let stretch = self.log.epochs().of(view.epoch())?;
         let (lease, quorums) = (stretch.lease().ok_or_else(no_lease)?, &stretch.quorums);
+        // Once this epoch is committed, the next one may be at work. The lease does not bind its voters.
+        if stretch.last.is_some_and(|last| self.members[usize::from(node.0)].life.applied >= last) {
+            return Err((
+                Oracle::Read,
+                format!("{node} relies on a lease of {view}, and has executed all of that epoch"),
+            ));
+        }
         let at = self.events;
         self.members[usize::from(node.0)].life.leased = Some(at);
         // A member that has entered a later epoch knows that this one is over. Then the read waits for its last index,

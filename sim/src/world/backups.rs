@@ -5,7 +5,7 @@ use super::{World, event_queue::Class, item::Item};
 use crate::{coverage::Mark, oracle::Oracle};
 use ios_core::{
     ids::NodeId,
-    message::{ClientRequest, ClientResponse, DurableSnapshot, RequestKey},
+    message::{ClientRequest, ClientResponse, DurableSnapshot, Refusal, RequestKey},
     service::snapshot::Restorer,
     time::Span,
 };
@@ -76,6 +76,8 @@ impl World {
                 self.copy.stream.extend_from_slice(payload);
                 self.copy.blocks += 1;
             }
+            // The member could not read the block now.
+            ClientResponse::Refused { refusal: Refusal::Overloaded, .. } => {}
             _ => return,
         }
         let Some((from, DurableSnapshot { seal, .. })) = self.copy.from.filter(|(from, _)| *from == node) else {

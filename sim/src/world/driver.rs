@@ -439,8 +439,7 @@ impl World {
             self.queue.put(now + BLOCKED_PAUSE, Class::Ready, Item::DiskDone { node: (id, life), op });
             return;
         }
-        let may_fail = |_: &mut _| !process.disk.is_read(op) || self.budget.lose_snapshot(id);
-        let (action, next, error) = if let Some(back) = process.impairment.failing.take_if(may_fail) {
+        let (action, next, error) = if let Some(back) = process.impairment.failing.take() {
             let (action, next) = process.disk.fail(op);
             // A failed read does not stop the node.
             if !matches!(action, DiskAction::Read { .. }) {

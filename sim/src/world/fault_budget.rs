@@ -50,8 +50,7 @@
 //!
 //! A whole log file may rot under rule 2 alone, whatever its contents: without a header it cannot be mistaken for a
 //! shorter file. A snapshot may also rot under rule 2 alone: the identity still names it, so a node that cannot read it
-//! knows what it lost. A failed read of a snapshot counts as such damage, because the node then writes the file anew,
-//! and a crash meanwhile leaves it incomplete.
+//! knows what it lost.
 //!
 //! A run *beyond* these limits (`disk beyond=on`) keeps rule 1 only. All damage is still detectable, so nothing false
 //! may be served, but nodes may refuse to start and the cluster may stand still for ever.
@@ -243,8 +242,8 @@ impl FaultBudget {
             }
         });
         for fact in &facts {
-            if let Fact::Snapshot { index, .. } = fact {
-                *snapshot = Some(*index);
+            if let Fact::Snapshot(seal) = fact {
+                *snapshot = Some(seal.index);
             }
         }
         facts
@@ -302,15 +301,6 @@ impl FaultBudget {
     fn spend(&mut self, id: NodeId) {
         self.spent.insert(id);
         self.unnoticed.insert(id);
-    }
-
-    /// Applies rule 2 to a read of the snapshot that is about to fail, and counts the disk as damaged if it may.
-    pub fn lose_snapshot(&mut self, id: NodeId) -> bool {
-        let may = self.leaves_a_clean_quorum(id);
-        if may {
-            self.spend(id);
-        }
-        may
     }
 
     /// Applies rule 4 of the budget.

@@ -215,7 +215,8 @@ fn only_a_durable_snapshot_of_the_true_state_stands_for_the_log() {
         play.applies(N0, 1, 1, Span::millis(1), 77);
         play
     };
-    let snapshot = |state_hash| Fact::Snapshot { index: Index(1), state_hash };
+    let seal = SnapshotSeal { index: Index(1), state_hash: 77, block: 64, length: 100, checksum: 5 };
+    let snapshot = |state_hash| Fact::Snapshot(SnapshotSeal { state_hash, ..seal });
     let restart = |play: &mut Play| {
         let recovered = recovers(identity(N1, view(1, N0), 1), Index(1), Vec::new());
         play.ghost.restarted(play.now, N1, &recovered);
@@ -224,6 +225,11 @@ fn only_a_durable_snapshot_of_the_true_state_stands_for_the_log() {
     good.durable(N1, snapshot(77));
     restart(&mut good);
     good.fine();
+
+    good.durable(N2, Fact::Snapshot(SnapshotSeal { block: 128, checksum: 6, ..seal }));
+    good.fine();
+    good.durable(N0, Fact::Snapshot(SnapshotSeal { checksum: 6, ..seal }));
+    good.found(Oracle::Application, "n0 has a snapshot of 1 that differs from another");
 
     let mut none = played();
     restart(&mut none);

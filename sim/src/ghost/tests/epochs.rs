@@ -105,6 +105,11 @@ fn a_disk_votes_only_in_an_epoch_that_names_it() {
         let mut play = replaced();
         play.sends(N2, PeerMessage::HeartbeatAck { view, round: 1, incomplete_until: None, checkpoint: None });
         play.found(Oracle::Epoch, &format!("n2 sends HeartbeatAck of {view}, and its disk has no vote there"));
+
+        let mut play = replaced();
+        let (nonce, high) = ((Incarnation(1), 1), Index::ZERO);
+        play.sends(N2, PeerMessage::HighWater { nonce, high, commit_index: high, view });
+        play.found(Oracle::Epoch, "n2 answers a quorum read, and has no vote");
     }
 }
 
@@ -116,4 +121,44 @@ fn an_acceptance_of_a_lost_disk_is_none_of_the_disk_that_replaces_it() {
     play.ghost.joins(N2);
     play.acknowledges(N2, view(1, N0), 1, 1);
     play.found(Oracle::Durability, "n2 acknowledges");
+}
+
+#[test]
+fn a_disk_numbers_its_questions_above_those_of_the_disk_that_it_replaces() {
+    let mut play = Play::led(N0, N1, 1);
+    let asks = |play: &mut Play, number| play.sends(N2, PeerMessage::ReadIndexAsk { nonce: (Incarnation(1), number) });
+    asks(&mut play, 7);
+    play.ghost.joins(N2);
+    asks(&mut play, 8);
+    play.fine();
+    asks(&mut play, 7);
+    play.found(Oracle::Epoch, "n2 asks question 7; a disk that it replaces has asked up to 7");
+}
+
+#[test]
+fn a_lease_ends_with_its_epoch() {
+    let (mut play, _) = changed();
+    let view = view(1, N0);
+    play.sends(N1, PeerMessage::HeartbeatAck { view, round: 1, incomplete_until: None, checkpoint: None });
+    let digest = play.ghost.log.chosen(Index(1)).unwrap();
+    play.note(N0, Note::Applied { index: Index(1), digest, log_time: Time::ZERO, state_hash: 1 });
+    play.note(N0, Note::LeaseRead { index: Index(1) });
+    play.fine();
+    play.applies(N0, 2, 2, Span::millis(2), 2);
+    play.note(N0, Note::LeaseRead { index: Index(2) });
+    play.found(Oracle::Read, "n0 relies on a lease of 1.n0, and has executed all of that epoch");
+}
+
+#[test]
+fn an_epoch_confirms_no_read_of_a_member_that_holds_its_last_entry() {
+    // Only n0 and n1 hold that entry.
+    for (reader, is_confirmed) in [(N2, true), (N1, false)] {
+        let (mut play, _) = changed();
+        play.ghost.asked(reader, ConnectionId(0), &ClientRequest::ParticipantRead { tag: 1, payload: "".into() });
+        let (nonce, commit_index) = ((Incarnation(1), 1), Index::ZERO);
+        play.sends(N0, PeerMessage::HighWater { nonce, high: Index(2), commit_index, view: view(1, N0) });
+        let answer = ClientResponse::Read { tag: 1, revision: Revision(1), payload: "".into() };
+        play.ghost.replied(play.now, reader, ConnectionId(0), &answer);
+        if is_confirmed { play.fine() } else { play.found(Oracle::Read, "n1 answers a participant read") }
+    }
 }

@@ -74,6 +74,7 @@ impl World {
 
 impl Fault for FailDisk {
     fn generate(random: &mut Random<'_>) {
+        // Three failed reads of one block would damage a snapshot, outside the fault budget.
         random.some(random.kinds.disk_errors, 2, |draw, cluster, back| {
             FailDisk { node: draw.node(cluster.nodes), back: Some(back) }.into()
         });
