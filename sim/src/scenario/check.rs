@@ -91,9 +91,18 @@ fn directives(scenario: &Scenario) -> Result<(), (&'static str, String)> {
     disk(scenario).map_err(at("disk"))?;
     clocks(scenario).map_err(at("clocks"))?;
     workload(scenario).map_err(at("workload"))?;
+    whole_history(scenario).map_err(at("workload"))?;
     require(scenario.run > Span::ZERO, || "a run must be longer than zero".into()).map_err(at("run"))?;
     time(scenario.run).map_err(at("run"))?;
     liveness(scenario).map_err(at("liveness"))
+}
+
+/// The checks of locks and transfers need every change, so the store must not discard its history.
+fn whole_history(Scenario { cluster, workload, .. }: &Scenario) -> Result<(), String> {
+    let least = Cluster::default().history_bytes;
+    require(workload.lockers == 0 && workload.tellers == 0 || cluster.history_bytes >= least, || {
+        format!("lockers and tellers need the whole history: set history_bytes to at least {least}, or leave it out")
+    })
 }
 
 fn cluster(cluster: &Cluster) -> Result<(), String> {

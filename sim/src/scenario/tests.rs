@@ -237,6 +237,10 @@ fn contradictory_settings_are_refused_at_their_line() {
     refused("cluster window=0", "line 2: window 0 is not within 1 to 4096");
     refused("network drop=1000001", "line 2: drop=1000001 is above a million, and means per million");
     refused("clocks n0=1 n0=2", "line 2: the clock of n0 is set twice");
+    refused(
+        "cluster history_bytes=200\nworkload ops=9 tellers=1",
+        "line 3: lockers and tellers need the whole history: set history_bytes to at least 268435456, or leave it out",
+    );
     refused("workload ops=9 deletes=60% cas=60%", "line 2: deletes and cas are above 100% together");
     refused("\nat 1ms crash n3 power", "line 3: there is no n3: the cluster has 3 nodes, counted from n0");
     refused("at 1ms c2 get k", "line 2: there is no c2: the cluster has 2 clients, counted from c0");

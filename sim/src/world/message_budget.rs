@@ -1,13 +1,14 @@
 //! The message budget of the liveness phase, in proportion to the work that was left.
 //!
 //! Members have two reasons to send messages. The first is time: with each heartbeat every member may send a little to
-//! every other. The second is work: an index that a core member has yet to execute, a new index, a client operation.
+//! every other. The second is work: an index that a core member has yet to execute, a new index, a client operation,
+//! an entry in the gap that a new view leaves with `index_exclusivity`.
 //! Over 20,000 seeds the busiest run needed 1.1 messages per reason and member, and half of all runs needed 0.3 or
 //! fewer. A member that replies to every reply, or repeats a request that nobody can answer, exceeds any such budget
 //! even if everything gets done in the end.
 
 use super::World;
-use crate::oracle::Oracle;
+use crate::{oracle::Oracle, outcome::Counter};
 use ios_core::{ids::Index, time::Time};
 
 /// Messages allowed for each reason and member.
@@ -26,6 +27,8 @@ pub(super) struct Progress {
     /// Indexes executed, summed over the core.
     executed: u64,
     furthest: Index,
+    /// Proposals that fill the gaps of new views. They may not be executed yet when all clients are done.
+    gaps: u64,
 }
 
 impl World {
@@ -39,6 +42,7 @@ impl World {
             ended: (self.records.len() - pending) as u64,
             executed: self.core_applied().map(|index| index.0).sum(),
             furthest: self.core_applied().max().unwrap_or(Index::ZERO),
+            gaps: self.outcome.counters.get(Counter::GapsFilled),
         }
     }
 
@@ -59,7 +63,8 @@ impl World {
         // After a restart a member executes again what it had executed before.
         let learned = now.executed.saturating_sub(before.executed);
         let news = now.furthest.0.saturating_sub(before.furthest.0) + (now.ended - before.ended);
-        MESSAGES_PER_REASON * nodes * (REASONS_BASE + nodes * beats + learned + 2 * news) + before.stuck
+        let gaps = now.gaps.saturating_sub(before.gaps);
+        MESSAGES_PER_REASON * nodes * (REASONS_BASE + nodes * beats + learned + 2 * news + gaps) + before.stuck
     }
 }
 
