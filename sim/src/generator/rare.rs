@@ -1,6 +1,6 @@
 //! Targets states that faults at random times hardly ever reach: a member with an incomplete log that must still
 //! answer, an answer that reaches a later incarnation of its receiver, a member that hears of new leaders long after
-//! all others, a candidate that never comes back, and clients that never give up an attempt.
+//! all others, a candidate that comes back late or never, and clients that never give up an attempt.
 //!
 //! These faults are drawn from a separate sequence and added to the seed's other faults, so that all other seeds stay
 //! unchanged.
@@ -11,7 +11,7 @@ use crate::{
         Action, ClientId, Condition, End, EventKind, Line, Links, Liveness, MessageFate, MessageKind, Override,
         Percent, Scenario, Target, Trigger, Who,
     },
-    world::faults::{self, Crash, Damage, Power, Rot, RotPart},
+    world::faults::{self, Crash, Damage, Power, Rot, RotPart, Sides},
 };
 use ios_core::{
     ids::{Index, NodeId},
@@ -24,12 +24,13 @@ pub(super) fn rare(draw: &mut Draw, scenario: &mut Scenario) {
     if scenario.cluster.nodes == 1 {
         return;
     }
-    match draw.range(0, 5) {
+    match draw.range(0, 6) {
         0 | 1 => unidentified_losses(draw, scenario),
         2 => stale_answers(draw, scenario),
         3 => late_leader_news(draw, scenario),
         4 => abandoned_candidacies(draw, scenario),
-        _ => patient_clients(draw, scenario),
+        5 => patient_clients(draw, scenario),
+        _ => returning_candidate(draw, scenario),
     }
 }
 
@@ -147,6 +148,24 @@ fn abandoned_candidacies(draw: &mut Draw, scenario: &mut Scenario) {
     }
 }
 
+/// The member with the highest id is cut off when it stands for the first view, and comes back much later. Its promise
+/// is above the leader's view. So the leader moves to a higher one, after many heartbeat rounds and while reads wait.
+fn returning_candidate(draw: &mut Draw, scenario: &mut Scenario) {
+    patient_clients(draw, scenario);
+    let timeout = scenario.cluster.options.election_timeout;
+    let mut others = scenario.cluster.members();
+    let node = others.pop().expect("a cluster has members");
+    let groups = vec![vec![End::Node(node)], others.into_iter().map(End::Node).collect()];
+    let cut = faults::Partition { sides: Sides { groups, oneway: false }, lasting: Some(timeout.times(8)).into() };
+    scenario.plan.push(Line { condition: when(Who::Node(node), EventKind::Stands, None, 1, 0), action: cut.into() });
+    every(scenario, MessageKind::HeartbeatAck, None, MessageFate::Delay(Span(timeout.0 / 10)));
+    scenario.run = scenario.run.max(timeout.times(20));
+    let Scenario { cluster, workload, .. } = scenario;
+    (workload.reads, workload.participant, workload.stale) = (Percent(90), Percent(0), Percent(0));
+    (workload.ops, workload.in_flight) = (100 * u32::from(cluster.clients), 1);
+    workload.think = (Span::ZERO, Span(timeout.0 / 20));
+}
+
 /// Clients whose connections lose nothing and that never abandon an attempt: every accepted request must be answered in
 /// the end. Therefore no fault may prevent connections to a member, and clients start after the cluster has been
 /// founded. Some of them stop taking answers just when a read is being confirmed.
@@ -241,6 +260,12 @@ mod tests {
         let (scenarios, _) = run_seeds(abandoned_candidacies);
         let forever = |line: &Line| matches!(line.action, Action::Crash(Crash { node: Target::It, back: None, .. }));
         assert!(scenarios.iter().filter(|scenario| scenario.plan.iter().any(forever)).count() > 10);
+    }
+
+    #[test]
+    fn a_candidate_comes_back_to_a_leader_that_is_busy_with_reads() {
+        let (_, sum) = run_seeds(returning_candidate);
+        assert!(sum.get(Counter::ReadsNoted) > 1000 && sum.get(Counter::StepDowns) > 10, "{sum:?}");
     }
 
     #[test]
