@@ -1,7 +1,7 @@
 //! Changes of the configuration: one to three, at any time, often close to each other or to an election. Some members
 //! crash just when they enter the next epoch, and some are the last to hear that theirs is over.
 
-use super::{draw::Draw, extend_timeouts};
+use super::{draw::Draw, extend_timeouts, rare::is_patient};
 use crate::{
     scenario::{
         Action, Condition, End, EventKind, Flap, Lasting, Line, MessageFate, MessageKind, Override, Percent, Scenario,
@@ -26,7 +26,8 @@ pub(super) fn changes(draw: &mut Draw, scenario: &mut Scenario, calm: bool) {
     if !calm && draw.one_in(4) {
         outlived(draw, scenario);
     }
-    if !calm && draw.one_in(3) {
+    let may_stop = !is_patient(scenario);
+    if !calm && draw.one_in(3) && may_stop {
         interrupted(draw, scenario);
     }
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
@@ -38,10 +39,10 @@ pub(super) fn changes(draw: &mut Draw, scenario: &mut Scenario, calm: bool) {
         scenario.plan.push(Line { condition, action });
         time = (time + draw.log_time(Span::millis(1).0, timeout * 4)).min(run * 9 / 10);
     }
-    if !calm && draw.coin() {
+    if !calm && draw.coin() && may_stop {
         replaced(draw, scenario);
     }
-    if scenario.cluster.nodes > 1 && draw.coin() {
+    if scenario.cluster.nodes > 1 && draw.coin() && may_stop {
         resized(draw, scenario);
     }
     // Clients wait for each other in a narrow window.

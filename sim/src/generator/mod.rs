@@ -333,8 +333,7 @@ pub(super) mod tests {
         let (mut world, mut met) = (crate::world::World::default(), MarkCounts::default());
         for seed in 0..100 {
             let mut scenario = generate(Profile::Swarm, seed);
-            let patient = scenario.cluster.client_retry == Span::secs(60);
-            if scenario.cluster.nodes == 1 || patient {
+            if scenario.cluster.nodes == 1 || rare::is_patient(&scenario) {
                 continue;
             }
             add_faults(&mut Draw::aside(seed, Aside::Guidance), &mut scenario);

@@ -19,6 +19,14 @@ use ios_core::{
     time::{Span, Time},
 };
 
+/// The time for which patient clients wait for an answer. It is longer than any run.
+const PATIENCE: Span = Span::secs(60);
+
+/// Whether the clients never repeat a request. Then no process may end, because a connection could be lost unnoticed.
+pub(super) fn is_patient(scenario: &Scenario) -> bool {
+    scenario.cluster.client_retry == PATIENCE
+}
+
 /// Adds one of these faults, if it makes sense in this cluster.
 pub(super) fn rare(draw: &mut Draw, scenario: &mut Scenario) {
     if scenario.cluster.nodes == 1 {
@@ -193,7 +201,7 @@ fn patient_clients(draw: &mut Draw, scenario: &mut Scenario) {
         plan.push(Line { condition, action: faults::PauseClient { client, lasting }.into() });
     }
     *liveness = Liveness::Core { nodes: Vec::new(), within: Span::secs(30) };
-    (cluster.client_retry, cluster.client_deadline) = (Span::secs(60), Span::secs(120));
+    (cluster.client_retry, cluster.client_deadline) = (PATIENCE, PATIENCE.times(2));
     cluster.session_ttl = Span::secs(240);
 }
 
@@ -271,8 +279,7 @@ mod tests {
     #[test]
     fn patient_clients_are_answered_by_whomever_they_asked_first() {
         let (scenarios, sum) = run_seeds(patient_clients);
-        let is_patient = |scenario: &&Scenario| scenario.cluster.client_retry == Span::secs(60);
-        assert!(scenarios.iter().filter(is_patient).count() > 10);
+        assert!(scenarios.iter().filter(|scenario| is_patient(scenario)).count() > 10);
         assert!(sum.get(Counter::Forwards) > 0 && sum.get(Counter::QuorumReads) > 0);
     }
 }
