@@ -72,7 +72,7 @@ pub fn generate(profile: Profile, seed: u64) -> Scenario {
         Profile::Swarm => {
             let mut scenario = swarm(&mut draw, seed);
             let mut aside = Draw::aside(seed, Aside::Guidance);
-            if aside.one_in(GUIDED) {
+            if aside.one_in(GUIDED) && !rare::is_patient(&scenario) {
                 guided(&mut aside, &mut scenario);
             }
             scenario
@@ -270,7 +270,7 @@ fn aimed(outsider: &mut Draw, seed: u64, scenario: &mut Scenario) {
     }
     // Takes away the faults that would reach the core, so it comes after all others.
     let mut draw = Draw::aside(seed, Aside::Spared);
-    if draw.one_in(12) {
+    if draw.one_in(12) && !rare::is_patient(scenario) {
         spared_core(&mut draw, scenario);
     }
 }
@@ -354,6 +354,10 @@ pub(super) mod tests {
             for seed in 0..500 {
                 let scenario = generate(profile, seed);
                 assert_eq!(check::problem(&scenario), None, "seed {seed}:\n{scenario}");
+                let cuts =
+                    |line: &Line| matches!(line.action, Action::Crash(_) | Action::CrashAll(_) | Action::Isolate(_));
+                let is_cut = profile == Profile::Swarm && scenario.plan.iter().any(cuts);
+                assert!(!is_cut || !rare::is_patient(&scenario), "seed {seed}:\n{scenario}");
                 let text = scenario.to_string();
                 assert_eq!(text.parse(), Ok(scenario.clone()), "seed {seed}:\n{text}");
                 assert_eq!(generate(profile, seed), scenario);

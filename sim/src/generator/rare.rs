@@ -22,7 +22,7 @@ use ios_core::{
 /// The time for which patient clients wait for an answer. It is longer than any run.
 const PATIENCE: Span = Span::secs(60);
 
-/// Whether the clients never repeat a request. Then no process may end, because a connection could be lost unnoticed.
+/// Whether the clients never repeat a request. Then no fault may follow that loses a request or a connection.
 pub(super) fn is_patient(scenario: &Scenario) -> bool {
     scenario.cluster.client_retry == PATIENCE
 }
