@@ -287,6 +287,10 @@ pub(super) fn tiny(of: &Scenario, number: u64) -> Option<Draft> {
     let mut scenario = draft.with_setting("cluster", "quorum", &quorum.to_string()).read()?;
     if number % 2 == 1 && !live {
         scenario.cluster = Cluster { nodes, clients, quorum, ..of.cluster.clone() };
+        if scenario.cluster.history_bytes < Cluster::default().history_bytes {
+            // Their checks need the whole history.
+            (scenario.workload.lockers, scenario.workload.tellers) = (0, 0);
+        }
         if scenario.cluster.lease.is_some() {
             scenario.plan.retain(|line| !matches!(line.action, Action::Jump(_)));
         }

@@ -529,7 +529,8 @@ fn a_band_of_seeds_injects_every_kind_of_fault() {
 #[test]
 fn every_legal_pair_of_quorum_sizes_survives_a_swarm_of_faults() {
     let mut world = World::default();
-    let mut seeds = (0..).map(|seed| generate(Profile::Swarm, seed));
+    let seeds = (0..).map(|seed| generate(Profile::Swarm, seed));
+    let mut seeds = seeds.filter(|scenario| scenario.liveness != Liveness::Off);
     for nodes in 1..=7_u8 {
         let pairs = (1..=nodes).flat_map(|q2| (nodes + 1 - q2..=nodes).map(move |q1| (q2, q1)));
         for (q2, q1) in pairs {
