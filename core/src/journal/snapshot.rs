@@ -474,3 +474,27 @@ pub(super) fn read_snapshot(disk: &mut dyn ReadDisk, seal: &SnapshotSeal, take: 
     }
     sum == seal.checksum
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_block_is_damaged_after_three_read_errors_in_a_row_or_one_wrong_checksum() {
+        let seal = SnapshotSeal { index: Index(1), state_hash: 0, block: 64, length: 128, checksum: 0 };
+        let mut snapshots = Snapshots::default();
+        let mut read = |number, result: &DiskResult| {
+            snapshots.reads.push((OpId(1), seal, number));
+            assert!(snapshots.was_read(OpId(1), result));
+            snapshots.read.pop_front().unwrap().2
+        };
+        let (error, first) = (DiskResult::Failed(DiskError::Io), DiskResult::Read(frame(&seal, 0, &[7; 64])));
+        for number in [0, 0, 1, 1] {
+            assert_eq!(read(number, &error), BlockRead::Failed, "each block has its own count");
+        }
+        assert_eq!(read(0, &first), BlockRead::Done(Bytes::from_static(&[7; 64])));
+        assert_eq!(read(0, &error), BlockRead::Failed, "a success resets the count");
+        assert_eq!(read(1, &error), BlockRead::Damaged);
+        assert_eq!(read(0, &DiskResult::Read(Bytes::from_static(&[0; FRAME + 64]))), BlockRead::Damaged);
+    }
+}

@@ -26,8 +26,8 @@ pub(super) fn changes(draw: &mut Draw, scenario: &mut Scenario, calm: bool) {
     if !calm && draw.one_in(4) {
         outlived(draw, scenario);
     }
-    let may_stop = !is_patient(scenario);
-    if !calm && draw.one_in(3) && may_stop {
+    let may_stop_members = !is_patient(scenario);
+    if !calm && draw.one_in(3) && may_stop_members {
         interrupted(draw, scenario);
     }
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
@@ -39,10 +39,10 @@ pub(super) fn changes(draw: &mut Draw, scenario: &mut Scenario, calm: bool) {
         scenario.plan.push(Line { condition, action });
         time = (time + draw.log_time(Span::millis(1).0, timeout * 4)).min(run * 9 / 10);
     }
-    if !calm && draw.coin() && may_stop {
+    if !calm && draw.coin() && may_stop_members {
         replaced(draw, scenario);
     }
-    if scenario.cluster.nodes > 1 && draw.coin() && may_stop {
+    if scenario.cluster.nodes > 1 && draw.coin() && may_stop_members {
         resized(draw, scenario);
     }
     // Clients wait for each other in a narrow window.
@@ -207,8 +207,7 @@ fn settings(draw: &mut Draw, scenario: &Scenario) -> Settings {
 
 /// A setting that only a change of level 3 can set.
 fn other_setting(draw: &mut Draw, Scenario { cluster, workload, .. }: &Scenario) -> Option<Setting> {
-    // With a lock or with transfers, the check of the history needs to know all changes.
-    let may_forget = workload.lockers == 0 && workload.tellers == 0;
+    let may_forget = !workload.needs_whole_history();
     match draw.range(0, 3) {
         0 => Some(Setting::SessionTtl(cluster.session_ttl.times(draw.range(2, 4)))),
         1 => may_forget.then(|| Setting::HistoryBytes(draw.log(1, cluster.history_bytes.min(20_000)))),

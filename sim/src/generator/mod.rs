@@ -234,13 +234,12 @@ fn tellers(draw: &mut Draw) -> u8 {
     if draw.one_in(4) { draw.range(1, 4) as u8 } else { 0 }
 }
 
-/// The promises of leases to clients hold only while all clocks run at nearly the same rate. And with a lock or with
-/// transfers, the check of the history needs to know all changes.
+/// The promises of leases to clients hold only while all clocks run at nearly the same rate.
 fn limit_locks(Scenario { cluster, workload, .. }: &mut Scenario, clocks_differ: bool) {
     if clocks_differ {
         workload.lockers = 0;
     }
-    if workload.lockers > 0 || workload.tellers > 0 {
+    if workload.needs_whole_history() {
         cluster.history_bytes = Cluster::default().history_bytes;
     }
 }

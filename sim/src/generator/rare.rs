@@ -176,7 +176,7 @@ fn returning_candidate(draw: &mut Draw, scenario: &mut Scenario) {
 
 /// Clients whose connections lose nothing and that never abandon an attempt: every accepted request must be answered in
 /// the end. Therefore no fault may prevent connections to a member, and clients start after the cluster has been
-/// founded. Some of them stop taking answers just when a read is being confirmed.
+/// founded. Each client stops taking answers once, just when the leader starts to confirm a read.
 fn patient_clients(draw: &mut Draw, scenario: &mut Scenario) {
     use Action::{Partition, Pause, PauseClient, Skew, SlowDown, Transfer};
     let Scenario { cluster, client_network, plan, liveness, overrides, .. } = scenario;
@@ -272,8 +272,11 @@ mod tests {
 
     #[test]
     fn a_candidate_comes_back_to_a_leader_that_is_busy_with_reads() {
-        let (_, sum) = run_seeds(returning_candidate);
-        assert!(sum.get(Counter::ReadsNoted) > 1000 && sum.get(Counter::StepDowns) > 10, "{sum:?}");
+        let ((_, with), (_, without)) = (run_seeds(returning_candidate), run_seeds(patient_clients));
+        for (counter, more) in [(Counter::ReadsNoted, 1000), (Counter::StepDowns, 10)] {
+            let (with, without) = (with.get(counter), without.get(counter));
+            assert!(with > without + more, "{counter:?}: {with} against {without}");
+        }
     }
 
     #[test]

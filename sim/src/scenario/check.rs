@@ -97,10 +97,9 @@ fn directives(scenario: &Scenario) -> Result<(), (&'static str, String)> {
     liveness(scenario).map_err(at("liveness"))
 }
 
-/// The checks of locks and transfers need every change, so the store must not discard its history.
 fn whole_history(Scenario { cluster, workload, .. }: &Scenario) -> Result<(), String> {
     let least = Cluster::default().history_bytes;
-    require(workload.lockers == 0 && workload.tellers == 0 || cluster.history_bytes >= least, || {
+    require(!workload.needs_whole_history() || cluster.history_bytes >= least, || {
         format!("lockers and tellers need the whole history: set history_bytes to at least {least}, or leave it out")
     })
 }

@@ -131,6 +131,11 @@ impl Default for Workload {
 }
 
 impl Workload {
+    /// Whether the store must keep every change, because the checks of lockers and tellers read them all.
+    pub fn needs_whole_history(&self) -> bool {
+        self.lockers > 0 || self.tellers > 0
+    }
+
     /// The number of operations that belong to `client`.
     pub fn share(&self, client: u8, clients: u8) -> u32 {
         let (clients, client) = (u32::from(clients), u32::from(client));

@@ -288,7 +288,7 @@ pub(super) fn tiny(of: &Scenario, number: u64) -> Option<Draft> {
     if number % 2 == 1 && !live {
         scenario.cluster = Cluster { nodes, clients, quorum, ..of.cluster.clone() };
         if scenario.cluster.history_bytes < Cluster::default().history_bytes {
-            // Their checks need the whole history.
+            // Lockers and tellers need the whole history.
             (scenario.workload.lockers, scenario.workload.tellers) = (0, 0);
         }
         if scenario.cluster.lease.is_some() {
