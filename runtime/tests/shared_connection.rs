@@ -4,14 +4,14 @@ use bytes::Bytes;
 use ios_core::{
     client::{ClientOptions, Outcome},
     ids::{ClusterId, Index, NodeId, Revision, SessionId},
-    message::{ClientRequest, ClientResponse, ClusterFacts, Refusal, RequestKey},
+    message::{ANNOUNCEMENT, ClientRequest, ClientResponse, ClusterFacts, Refusal, RequestKey},
     service::Access,
     time::Span,
     wire::{Encoder, FrameReader, SmallPayloads},
 };
 use runtime::client::{Pipeline, PipelineOptions};
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io::{Read, Write},
     net::{TcpListener, TcpStream},
 };
@@ -145,6 +145,26 @@ fn a_lane_ignores_messages_from_a_connection_that_it_has_left() {
     let outcome = outcome.unwrap();
     assert_eq!(left, [outcome.operation]);
     assert!(matches!(outcome.outcome, Outcome::Done { .. }) && outcome.tries >= 2, "{outcome:?}");
+}
+
+#[test]
+fn an_announcement_reaches_every_lane_on_the_connection() {
+    let (mut old, mut new) = (Node::new(), Node::new());
+    let address = |node: &Node| node.listener.local_addr().unwrap().to_string();
+    let options = PipelineOptions { sessions: 2, connections: 1, client: ClientOptions::default() };
+    let mut pipeline = Pipeline::new(&[address(&old)], options).unwrap();
+    let deadline = pipeline.now() + Span::secs(30);
+    (0..2).for_each(|_| _ = pipeline.submit(Access::Write, Bytes::from_static(b"w"), deadline));
+    let has_both = |_: &mut Pipeline, node: &mut Node| node.peers.iter().flat_map(|peer| &peer.writes).count() >= 2;
+    until(&mut pipeline, &mut old, has_both);
+
+    let members = BTreeMap::from([(NodeId(1), address(&new))]);
+    old.peers[0].say(&ClientResponse::Members { tag: ANNOUNCEMENT, node: NodeId(0), cluster: None, members });
+    drop(old);
+    until(&mut pipeline, &mut new, |_, node| {
+        let sessions = node.peers.iter().flat_map(|peer| &peer.writes).map(|(session, _)| session);
+        sessions.collect::<BTreeSet<_>>().len() == 2
+    });
 }
 
 #[test]

@@ -123,10 +123,26 @@ fn a_cluster_grows_to_five_and_shrinks_to_three_without_its_leader() {
 }
 
 #[test]
+fn a_client_finds_the_new_members_when_the_only_one_that_it_knew_dies() {
+    let mut cluster = Cluster::start(1, "");
+    let load = Load::start(&cluster);
+    assert_eq!([join(&mut cluster), join(&mut cluster)], [1, 2]);
+    cluster.ios(&["member", "add", "1", "2", "--force"]);
+    cluster.ios(&["put", "a", "1"]);
+    cluster.kill(0);
+    cluster.ios(&["put", "a", "1"]);
+    load.finish(&cluster);
+}
+
+#[test]
 fn every_member_moves_to_other_ports() {
     let mut cluster = Cluster::start(3, "");
     let load = Load::start(&cluster);
-    for id in 0..3 {
+    // The leader moves last, so that a client may stay on its first connection until then.
+    let leader = cluster.leader();
+    let idle = Store::new(&cluster.client_addresses(), Span::secs(10)).unwrap();
+    idle.put(b"idle", b"before").unwrap();
+    for id in [(leader + 1) % 3, (leader + 2) % 3, leader] {
         let old = [cluster.peer_address(id), cluster.client_address(id)];
         let [peer, client] = old.map(|old| format!("{}:{}", old.ip(), old.port() + 1));
         let said = cluster.ios(&["member", "move", &id.to_string(), "--peer", &peer, "--client", &client]);
@@ -137,6 +153,7 @@ fn every_member_moves_to_other_ports() {
         eventually("it is back", || !cluster.ios(&["member", "ls"]).contains(" - "));
     }
     load.finish(&cluster);
+    idle.put(b"idle", b"after").unwrap();
 
     // A member that moves without the command is told to run it.
     let (old, new) = (format!("{}:7201", cluster.addresses[2]), cluster.client_address(2).to_string());

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     ids::{NodeId, SessionId},
-    message::{ClientRequest, ClientResponse, ClusterFacts, Refusal, RequestKey, is_address},
+    message::{ANNOUNCEMENT, ClientRequest, ClientResponse, ClusterFacts, Refusal, RequestKey, is_address},
     quorum::MEMBERS_MAX,
     time::{Span, Time},
 };
@@ -107,6 +107,7 @@ impl Client {
             {
                 self.introduced(turn, (endpoint, connection), node, cluster, members);
             }
+            ClientResponse::Members { tag: ANNOUNCEMENT, members, .. } => self.learn(turn, members),
             ClientResponse::Welcome { .. }
             | ClientResponse::Status { .. }
             | ClientResponse::Report { .. }

@@ -84,7 +84,8 @@ pub enum ClientRequest<P = Bytes> {
         tag: u64,
     },
     /// Asks for the node's id, its cluster, and the members' client addresses. A client sends this first on every
-    /// connection, and no other request before the answer.
+    /// connection, and no other request before the answer. With any tag but [`ANNOUNCEMENT`], the connection also gets
+    /// announcements from then on.
     Members {
         /// Repeated in the response.
         tag: u64,
@@ -282,9 +283,9 @@ pub enum ClientResponse<P = Bytes> {
         tag: u64,
         status: Box<Status>,
     },
-    /// The response to `Members`. It is never sent without a request.
+    /// The response to `Members`, or an announcement: the members or their addresses have changed.
     Members {
-        /// From the request.
+        /// From the request, or [`ANNOUNCEMENT`].
         tag: u64,
         /// The node that responds.
         node: NodeId,
@@ -417,6 +418,9 @@ impl ClusterFacts {
         Self { id, members, quorum }
     }
 }
+
+/// The tag of a [`ClientResponse::Members`] that a node sends unasked. It is meant for all clients on the connection.
+pub const ANNOUNCEMENT: u64 = 0;
 
 /// The longest address of a member, in bytes: the longest domain name, a colon and a port.
 pub const ADDRESS_MAX: usize = 255 + 6;

@@ -9,8 +9,8 @@ mod peer;
 mod report;
 
 pub use client::{
-    ADDRESS_MAX, ClientRequest, ClientResponse, ClusterFacts, DurableSnapshot, Founded, InForce, ReadMode, Refusal,
-    RequestKey, Voters, is_address,
+    ADDRESS_MAX, ANNOUNCEMENT, ClientRequest, ClientResponse, ClusterFacts, DurableSnapshot, Founded, InForce,
+    ReadMode, Refusal, RequestKey, Voters, is_address,
 };
 pub use peer::{ForwardOutcome, Hello, LinkRefusal, PeerMessage, Promise, PromiseEntry, Standing, Unknown};
 pub use report::{Filled, Host, Launch, Report, Status, Storage};

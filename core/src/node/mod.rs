@@ -13,6 +13,7 @@
 //! A large batch is executed only after the output that others wait for: journal records and the next proposal. The
 //! driver performs that output and wakes the node again, which then executes while disks and peers work.
 
+mod announcements;
 mod ready_reads;
 mod requests;
 mod snapshots;
@@ -43,6 +44,7 @@ use alloc::{
     string::{String, ToString},
     vec::Vec,
 };
+use announcements::Announcements;
 use core::fmt;
 use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
 use ready_reads::ReadyReads;
@@ -143,6 +145,7 @@ pub struct Node<S> {
     /// Trace events of the opening, reported with the first output.
     opened: Vec<Note>,
     connections: BTreeSet<ConnectionId>,
+    announcements: Announcements,
     ready_reads: ReadyReads,
     watches: Watches,
     /// Kept to reuse its memory for every batch.
@@ -245,6 +248,7 @@ impl<S: Service> Node<S> {
             copies: Vec::new(),
             opened,
             connections: BTreeSet::new(),
+            announcements: Announcements::default(),
             ready_reads: ReadyReads::default(),
             watches: Watches::default(),
             answers: Vec::new(),
@@ -282,6 +286,7 @@ impl<S: Service> Node<S> {
             }
             Input::Gone { connection } => {
                 self.connections.remove(&connection);
+                self.announcements.subscribers.remove(&connection);
                 self.ready_reads.forget(connection);
                 self.copies.retain(|copied| copied.connection != connection);
                 self.watches.forget(connection);
@@ -529,6 +534,7 @@ impl<S: Service> Node<S> {
             self.execute_all(out);
         }
         self.collect_reads(out);
+        self.announce_members(out);
         match self.replica.take_fault() {
             Some(Fault::Refused { by, why: LinkRefusal::Incarnation }) => {
                 self.stop_taking();

@@ -6,7 +6,7 @@ use crate::{
     histogram::Latencies,
     ids::ConnectionId,
     interface::Output,
-    message::{ClientRequest, ClientResponse, ClusterFacts, ReadMode, Refusal, RequestKey},
+    message::{ANNOUNCEMENT, ClientRequest, ClientResponse, ClusterFacts, ReadMode, Refusal, RequestKey},
     replica::{Replica, reads::Read, request_queue::Waiter, turn::Turn},
     service::{Access, Answer, Service},
 };
@@ -35,9 +35,14 @@ impl<S: Service> Node<S> {
                 let (node, leader) = (self.config.node, self.replica.leader());
                 return reply(out, ClientResponse::Welcome { tag, node, leader });
             }
+            ClientRequest::Members { tag } => {
+                if tag != ANNOUNCEMENT {
+                    self.announcements.subscribers.insert(connection);
+                }
+                return reply(out, self.tell(&request));
+            }
             ClientRequest::Status { .. }
             | ClientRequest::Report { .. }
-            | ClientRequest::Members { .. }
             | ClientRequest::Configuration { .. }
             | ClientRequest::Voters { .. }
             | ClientRequest::Roster { .. } => return reply(out, self.tell(&request)),
@@ -128,7 +133,7 @@ impl<S: Service> Node<S> {
     }
 
     /// Answers a request about the node itself.
-    fn tell(&self, question: &ClientRequest) -> ClientResponse {
+    pub(super) fn tell(&self, question: &ClientRequest) -> ClientResponse {
         match *question {
             ClientRequest::Status { tag } => ClientResponse::Status { tag, status: Box::new(self.status()) },
             ClientRequest::Report { tag } => ClientResponse::Report { tag, report: Box::new(self.report()) },

@@ -465,7 +465,7 @@ impl Replica {
         matches!(self.role, Role::Leader(_) | Role::Candidate(_))
     }
 
-    fn members(&self) -> NodeSet {
+    pub(crate) fn members(&self) -> NodeSet {
         self.configuration.quorums().members()
     }
 

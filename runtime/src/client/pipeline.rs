@@ -39,7 +39,7 @@ use ios_core::{
         WatchId,
     },
     ids::{ClusterId, Revision},
-    message::ClientResponse,
+    message::{ANNOUNCEMENT, ClientResponse},
     time::Time,
     wire::Encoder,
 };
@@ -539,6 +539,12 @@ impl Pipeline {
         let SharedConnection { stream, lanes, ready, .. } = connection;
         let (inputs, routes) = (&mut self.inputs, &self.routes);
         let read = stream.read(self.io_batch.received(at), &mut self.read_buffer, |mut response| {
+            if matches!(response, ClientResponse::Members { tag: ANNOUNCEMENT, .. }) {
+                for (&lane, &endpoint) in &*lanes {
+                    inputs.push(lane, ClientInput::Received { endpoint, response: response.clone() });
+                }
+                return;
+            }
             let lane = routes.claim(&mut response);
             if let Some((lane, endpoint)) = lane.and_then(|lane| Some((lane, *lanes.get(&lane)?))) {
                 inputs.push(lane, ClientInput::Received { endpoint, response });

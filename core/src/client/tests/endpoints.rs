@@ -1,6 +1,7 @@
 //! Tests of the choice of endpoints: redirects, dead endpoints, overloaded nodes.
 
 use super::*;
+use crate::message::ANNOUNCEMENT;
 use expect_test::expect;
 
 #[test]
@@ -194,6 +195,24 @@ fn reported_members_are_bounded_and_accepted_once_for_each_connection() {
     rig.reach(1);
     let counts = [" is at ", "BadAddress"].map(|what| rig.script.matches(what).count());
     assert_eq!(counts, [16, 24], "{}", rig.script);
+}
+
+#[test]
+fn an_announced_address_is_used_when_the_connection_breaks() {
+    let mut rig = Rig::new(1);
+    rig.read(1).up(0);
+    rig.script.clear();
+    let members = [(NodeId(0), "a0".into()), (NodeId(3), "new3".into())].into();
+    let response = ClientResponse::Members { tag: ANNOUNCEMENT, node: NodeId(0), cluster: Some(OURS), members };
+    rig.receive(0, "n3 is a member", response).down(0).wake();
+    rig.check(expect![[r#"
+        > e0 says n3 is a member
+          e1 is at new3
+        > e0 is down
+          (Moved { to: EndpointId(1), redirected: false })
+        > wake
+          connect e1
+    "#]]);
 }
 
 #[test]

@@ -1,0 +1,50 @@
+//! Tells connected clients when the members or their addresses change.
+//!
+//! A client asks for the addresses when it connects. If it stayed on that connection while all other members moved or
+//! were replaced, it would know no valid address once its own member fails.
+
+use super::Node;
+use crate::{
+    ids::{ConnectionId, Epoch, NodeId, NodeSet},
+    interface::Output,
+    message::{ANNOUNCEMENT, ClientRequest},
+    service::Service,
+};
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    string::String,
+    vec::Vec,
+};
+
+/// The connections to tell of a change, and the addresses to compare with.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Announcements {
+    pub(super) subscribers: BTreeSet<ConnectionId>,
+    /// The epoch and the members that `addresses` come from; `None` before the first step.
+    source: Option<(Epoch, NodeSet)>,
+    addresses: BTreeMap<NodeId, String>,
+}
+
+impl<S: Service> Node<S> {
+    /// Sends the addresses to all subscribers if they have changed.
+    #[inline]
+    pub(super) fn announce_members(&mut self, out: &mut Vec<Output>) {
+        let log = self.replica.log();
+        // The addresses change when the log reaches an epoch, and the members later, when the replica enters it.
+        let source = (log.history().ahead(log.commit_index()).epoch, self.replica.members());
+        if self.announcements.source.replace(source) != Some(source) {
+            self.compare_addresses(out);
+        }
+    }
+
+    #[cold]
+    fn compare_addresses(&mut self, out: &mut Vec<Output>) {
+        let addresses = self.client_addresses();
+        if addresses != self.announcements.addresses {
+            self.announcements.addresses = addresses;
+            let response = self.tell(&ClientRequest::Members { tag: ANNOUNCEMENT });
+            let subscribers = self.announcements.subscribers.iter();
+            out.extend(subscribers.map(|&connection| Output::Reply { connection, response: response.clone() }));
+        }
+    }
+}
