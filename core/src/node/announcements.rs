@@ -7,7 +7,7 @@ use super::Node;
 use crate::{
     ids::{ConnectionId, Epoch, NodeId, NodeSet},
     interface::Output,
-    message::{ANNOUNCEMENT, ClientRequest},
+    message::{ANNOUNCEMENT, ClientRequest, ClientResponse},
     service::Service,
 };
 use alloc::{
@@ -26,6 +26,14 @@ pub(super) struct Announcements {
 }
 
 impl<S: Service> Node<S> {
+    /// Answers a request for the members. A client that wants no more than this answer uses the tag [`ANNOUNCEMENT`].
+    pub(super) fn subscribe_to_members(&mut self, connection: ConnectionId, tag: u64) -> ClientResponse {
+        if tag != ANNOUNCEMENT {
+            self.announcements.subscribers.insert(connection);
+        }
+        self.tell(&ClientRequest::Members { tag })
+    }
+
     /// Sends the addresses to all subscribers if they have changed.
     #[inline]
     pub(super) fn announce_members(&mut self, out: &mut Vec<Output>) {

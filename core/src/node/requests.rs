@@ -6,7 +6,7 @@ use crate::{
     histogram::Latencies,
     ids::ConnectionId,
     interface::Output,
-    message::{ANNOUNCEMENT, ClientRequest, ClientResponse, ClusterFacts, ReadMode, Refusal, RequestKey},
+    message::{ClientRequest, ClientResponse, ClusterFacts, ReadMode, Refusal, RequestKey},
     replica::{Replica, reads::Read, request_queue::Waiter, turn::Turn},
     service::{Access, Answer, Service},
 };
@@ -35,12 +35,7 @@ impl<S: Service> Node<S> {
                 let (node, leader) = (self.config.node, self.replica.leader());
                 return reply(out, ClientResponse::Welcome { tag, node, leader });
             }
-            ClientRequest::Members { tag } => {
-                if tag != ANNOUNCEMENT {
-                    self.announcements.subscribers.insert(connection);
-                }
-                return reply(out, self.tell(&request));
-            }
+            ClientRequest::Members { tag } => return reply(out, self.subscribe_to_members(connection, tag)),
             ClientRequest::Status { .. }
             | ClientRequest::Report { .. }
             | ClientRequest::Configuration { .. }
