@@ -404,7 +404,9 @@ impl Replica {
         let slow = took > self.learner.patience.max(self.options.heartbeat);
         self.learner.patience = took.times(2).min(longest);
         if let Role::Leader(leader) = &self.role
-            && entries.iter().any(|(index, batch)| leader.is_overtaken_by(*index, batch))
+            && entries
+                .iter()
+                .any(|(index, batch)| leader.is_overtaken_by(*index, batch) || self.may_outrun(leader, *index))
         {
             self.become_follower(turn, StepDown::Overtaken);
         }

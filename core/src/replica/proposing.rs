@@ -7,6 +7,10 @@
 //! With this setting no index ever carries two different client batches. Above the recovered range an earlier leader
 //! may have proposed up to a window of batches that no phase 1 quorum has seen. So a new leader first proposes a window
 //! of no-ops there, as ordinary proposals that obey the window (H9).
+//!
+//! That is enough only if the earlier leader has moved its window by commits of its own view, because the phase 1
+//! quorum has seen those. So a leader that fetches an entry above its recovered range steps down: a later view may have
+//! committed it, even if it is the same no-op.
 
 use super::{
     Replica, Role,
@@ -142,6 +146,11 @@ impl Replica {
         leader.successor.is_none()
             && next <= self.log.commit_index().plus(self.configuration.window())
             && self.boundary().is_none_or(|boundary| next <= boundary)
+    }
+
+    /// Whether a fetched entry at `index` could move this leader's window beyond the no-ops of a later view.
+    pub(super) fn may_outrun(&self, leader: &Leader, index: Index) -> bool {
+        self.configuration.index_exclusivity() && index > leader.recovered.max(self.log.commit_index())
     }
 
     // ---- Opening the window.
