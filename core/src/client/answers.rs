@@ -423,6 +423,14 @@ impl Client {
         }
     }
 
+    /// Closes connections that keep the client from the leader's address. A watch may hold one open for ever.
+    pub(super) fn drop_misleading_links(&mut self, turn: &mut Turn) {
+        while let Some(endpoint) = self.links.take_misleading() {
+            turn.out.push(ClientOutput::Disconnect { endpoint });
+            self.lose_link(turn, endpoint);
+        }
+    }
+
     fn out_of_time(&mut self, turn: &mut Turn, tag: Tag) {
         if self.session_request_of(tag).is_some() {
             // Only closing has a deadline. The session expires by itself.

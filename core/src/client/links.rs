@@ -64,6 +64,10 @@ struct Link {
     /// The member that answers there, as reported by itself or by others. It is kept after a disconnect: an address
     /// seldom changes its member, and a wrong guess costs only one redirect.
     node: Option<NodeId>,
+    /// The member that has this address according to the latest report. Another one may have answered there.
+    reported: Option<NodeId>,
+    /// The connection leads to another member, although this is the only known address of the leader.
+    misleads: bool,
     /// The last connection could not be made, or did not lead to a member of the client's cluster.
     unmade: bool,
     /// When the members' addresses were requested, until they arrive.
@@ -113,6 +117,8 @@ impl Link {
             learned,
             is_unlisted: false,
             node,
+            reported: learned,
+            misleads: false,
             unmade: false,
             members_asked: None,
             asked: None,
@@ -180,6 +186,12 @@ impl Links {
     /// A connection without an answer for longer than its patience.
     pub fn silent(&self, now: Time) -> Option<EndpointId> {
         self.links.iter().position(|link| link.silent_at().is_some_and(|at| at <= now)).map(EndpointId)
+    }
+
+    /// A connection that must be made anew, because its address may have passed to the leader meanwhile.
+    pub fn take_misleading(&mut self) -> Option<EndpointId> {
+        let misleads = |link: &mut Link| core::mem::take(&mut link.misleads) && link.state != State::Down;
+        self.links.iter_mut().position(misleads).map(EndpointId)
     }
 
     /// Records that a request was sent.
@@ -258,6 +270,7 @@ impl Links {
     pub fn learn(&mut self, node: NodeId, address: &str) -> Learned {
         if let Some(link) = self.links.iter_mut().find(|link| link.address == address) {
             link.node.get_or_insert(node);
+            link.reported = Some(node);
             if core::mem::take(&mut link.is_unlisted) {
                 // A new member has the address of a removed one.
                 (link.learned, link.node) = (Some(node), Some(node));
@@ -313,10 +326,15 @@ impl Links {
     /// Moves to the endpoint of `leader`, if it is known and not the current one, and there were not too many
     /// redirects. Returns whether it has moved.
     pub fn redirect(&mut self, leader: NodeId) -> bool {
-        if self.links.iter().all(|link| link.node != Some(leader)) {
+        if self.links.iter().all(|link| link.node != Some(leader))
+            && let Some(link) = self.links.iter_mut().find(|link| link.reported == Some(leader))
+        {
             // Another member has answered at its address, but the address may have come back to it.
-            let reported = self.links.iter_mut().find(|link| link.learned == Some(leader) && link.state == State::Down);
-            reported.into_iter().for_each(|link| link.node = Some(leader));
+            match link.state {
+                State::Down => link.node = Some(leader),
+                State::Up { .. } => link.misleads = true,
+                State::Connecting { .. } | State::Greeted { .. } => {}
+            }
         }
         for link in self.links.iter_mut().filter(|link| link.node == Some(leader)) {
             link.is_unlisted = false;
@@ -407,6 +425,7 @@ mod tests {
         links.confirm(EndpointId(0), Tag(1), NodeId(0));
         assert_eq!(links.learn(NodeId(5), "a0"), Learned::Known);
         assert!(!links.redirect(NodeId(5)), "the member at this endpoint has identified itself");
+        assert_eq!((links.take_misleading(), links.take_misleading()), (Some(EndpointId(0)), None));
         for node in 0..60 {
             let learned = links.learn(NodeId(node), &format!("b{node}"));
             let expected = if node < 16 { Learned::New(EndpointId(1 + usize::from(node))) } else { Learned::TooMany };

@@ -191,6 +191,7 @@ impl Client {
             ClientInput::Close { deadline } => self.close(turn, deadline),
         }
         self.drop_silent_links(turn);
+        self.drop_misleading_links(turn);
         self.fire_timers(turn);
         self.watches.wake(turn.now);
         self.tend_session(turn);
