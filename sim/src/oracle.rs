@@ -54,7 +54,7 @@ oracles! {
     /// durably has everything before, and knows that as committed. Only its voters vote, and a new disk numbers its
     /// questions above those of the disk that it replaces.
     Epoch = "epoch",
-    /// Nothing is proposed beyond the chosen prefix plus the window.
+    /// Nothing is proposed beyond the chosen prefix plus the window, nor again beyond the window of its new leader.
     Window = "window",
     /// With index exclusivity, no index ever carries two different client batches.
     Exclusivity = "exclusivity",

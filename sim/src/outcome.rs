@@ -236,6 +236,8 @@ counters! {
     SnapshotsGivenUp: Protocol = "snapshots_given_up",
     /// Snapshots installed from a peer.
     Installs: Protocol = "installs",
+    /// Changes of the configuration that were committed. Each counts once for the whole cluster.
+    ChangesCommitted: Protocol = "changes_committed",
     /// Members that entered a new epoch.
     EpochsEntered: Protocol = "epochs_entered",
     /// Segments removed because a snapshot covers them.

@@ -1,5 +1,5 @@
-//! Changes of the configuration: one to three, at any time, often close to each other or to an election. Some members
-//! crash just when they enter the next epoch, and some are the last to hear that theirs is over.
+//! Changes of the configuration: at any time, often close to each other or to an election. Some members crash just when
+//! they enter the next epoch, and some are the last to hear that theirs is over.
 
 use super::{draw::Draw, extend_timeouts, rare::is_patient};
 use crate::{
@@ -9,7 +9,7 @@ use crate::{
     },
     world::{
         fault_budget::spares_somebody,
-        faults::{Change, Crash, CrashAll, Members, Partition, Power, Replace, Settings, Sides},
+        faults::{Change, Crash, CrashAll, Members, Partition, Power, Reconfigure, Replace, Retry, Settings, Sides},
     },
 };
 use ios_core::{
@@ -23,9 +23,7 @@ use ios_core::{
 };
 
 pub(super) fn changes(draw: &mut Draw, scenario: &mut Scenario, calm: bool) {
-    if !calm && draw.one_in(4) {
-        outlived(draw, scenario);
-    }
+    let is_staged = !calm && draw.one_in(4) && outlived(draw, scenario);
     let may_stop_members = !is_patient(scenario);
     if !calm && draw.one_in(3) && may_stop_members {
         interrupted(draw, scenario);
@@ -39,6 +37,9 @@ pub(super) fn changes(draw: &mut Draw, scenario: &mut Scenario, calm: bool) {
         scenario.plan.push(Line { condition, action });
         time = (time + draw.log_time(Span::millis(1).0, timeout * 4)).min(run * 9 / 10);
     }
+    if !is_staged {
+        retried(draw, scenario);
+    }
     if !calm && draw.coin() && may_stop_members {
         replaced(draw, scenario);
     }
@@ -51,6 +52,16 @@ pub(super) fn changes(draw: &mut Draw, scenario: &mut Scenario, calm: bool) {
     scenario.cluster.window = configurations.iter().map(Configuration::window).min().expect("at least the first one");
     extend_timeouts(scenario, false);
     scenario.cluster.window = window;
+}
+
+/// A single request often finds no leader, or is lost with one. So one operator retries until epoch 1 or 2.
+fn retried(draw: &mut Draw, scenario: &mut Scenario) {
+    let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
+    let condition = Condition::At(Time(draw.time(run / 20, run / 3)));
+    let until = Epoch(if draw.one_in(4) { 2 } else { 1 });
+    let retry = Retry { until, every: Span(draw.log_time(timeout / 16, timeout / 2)).max(Retry::EVERY_MIN) };
+    let action = Reconfigure { retry, settings: settings(draw, scenario) }.into();
+    scenario.plan.push(Line { condition, action });
 }
 
 /// Members are added and removed, up to all of them. The operator tries again and again, and the wishes may overlap.
@@ -136,10 +147,11 @@ fn interrupted(draw: &mut Draw, scenario: &mut Scenario) {
 
 /// In the first epoch every member is a phase 1 quorum, so a participant confirms reads alone. One of them stores the
 /// last entry of the epoch, and hears late that it is committed. Meanwhile the others go on writing without it.
-/// Sometimes they compact their logs, and it learns the end of the epoch from a snapshot.
-fn outlived(draw: &mut Draw, scenario: &mut Scenario) {
+/// Sometimes they compact their logs, and it learns the end of the epoch from a snapshot. Returns whether the
+/// cluster allows this. If so, the change to epoch 1 should be the one planned here.
+fn outlived(draw: &mut Draw, scenario: &mut Scenario) -> bool {
     if scenario.cluster.nodes < 3 || !suits(scenario, &QuorumSpec::AllIn) || !suits(scenario, &QuorumSpec::Majority) {
-        return;
+        return false;
     }
     let Scenario { cluster, workload, overrides, plan, .. } = scenario;
     (cluster.quorum, cluster.window) = (QuorumSpec::AllIn, 1);
@@ -176,6 +188,7 @@ fn outlived(draw: &mut Draw, scenario: &mut Scenario) {
             overrides.insert(0, Override::Message { from, to, kind, view, index: None, nth: None, fate });
         }
     }
+    true
 }
 
 fn when(who: Who, event: EventKind, nth: u32, delay: Span) -> Condition {

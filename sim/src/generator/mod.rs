@@ -274,10 +274,11 @@ fn aimed(outsider: &mut Draw, seed: u64, scenario: &mut Scenario) {
     }
 }
 
-/// A third of all seeds change the configuration. Drawn last, because a change must suit everything else.
+/// Half of all seeds plan changes of the configuration. Some of them have no leader in time, so a good third of all
+/// seeds commit one to three. Drawn last, because a change must suit everything else.
 fn changing(seed: u64, calm: bool, scenario: &mut Scenario) {
     let mut draw = Draw::aside(seed, Aside::Changes);
-    if draw.one_in(3) {
+    if draw.coin() {
         changes(&mut draw, scenario, calm);
     }
 }
@@ -324,13 +325,14 @@ pub(super) mod tests {
     use super::*;
     use crate::{
         coverage::{Mark, MarkCounts},
+        outcome::Counter,
         scenario::{Condition, Liveness, Who, check},
     };
 
     /// Adds faults to a range of seeds, runs them, and checks how many runs reach each situation.
     pub(super) fn check_situations(add_faults: fn(&mut Draw, &mut Scenario), wanted: &[(Mark, u64)]) {
         let (mut world, mut met) = (crate::world::World::default(), MarkCounts::default());
-        for seed in 0..100 {
+        for seed in 0..150 {
             let mut scenario = generate(Profile::Swarm, seed);
             if scenario.cluster.nodes == 1 || rare::is_patient(&scenario) {
                 continue;
@@ -374,10 +376,19 @@ pub(super) mod tests {
             (1..=4).contains(&scenario.plan.len()) && scenario.plan.iter().all(at_point)
         };
         let mut world = crate::world::World::default();
-        let runs = (0..300).map(|seed| generate(Profile::Swarm, seed)).filter(few);
+        let runs = (0..600).map(|seed| generate(Profile::Swarm, seed)).filter(few);
         let first: Vec<bool> = runs.map(|scenario| world.run(&scenario).fired.contains(&true)).collect();
-        assert!(first.len() > 10, "{} of 300", first.len());
+        assert!(first.len() > 10, "{} of 600", first.len());
         assert!(first.iter().all(|fired| *fired), "at least the first of them comes to pass");
+    }
+
+    #[test]
+    fn a_third_of_all_seeds_commit_one_to_three_changes() {
+        const SEEDS: u64 = 600;
+        let mut world = crate::world::World::default();
+        let changes = |seed| world.run(&generate(Profile::Swarm, seed)).counters.get(Counter::ChangesCommitted);
+        let runs = (0..SEEDS).map(changes).filter(|changes| (1..=3).contains(changes)).count() as u64;
+        assert!(runs * 3 >= SEEDS, "{runs} of {SEEDS}");
     }
 
     #[test]
@@ -393,7 +404,7 @@ pub(super) mod tests {
             assert_eq!(outcome.violation, None, "{scenario}");
             sum.merge(&outcome.counters);
         }
-        use crate::outcome::Counter::{OpensRefused, RotRefused, RottenFound};
+        use Counter::{OpensRefused, RotRefused, RottenFound};
         assert!(sum.get(OpensRefused) > 0 && sum.get(RottenFound) > 0, "members notice damage");
         assert_eq!(sum.get(RotRefused), 0, "no damage is forbidden");
     }
@@ -475,6 +486,7 @@ pub(super) mod tests {
         "when leader",
         "core=",
         "change leader",
+        "reconfigure until=",
         "lease=off",
         "replace n",
         "upgrades=on",

@@ -68,6 +68,7 @@ at 22ms change n1 lease=off
 at 22ms change n1 window=3 level=2
 at 23ms replace n0 for=10ms times=3 gap=10ms
 at 24ms members n0 n2 for=1ms times=3 gap=10ms
+at 25ms reconfigure until=2 every=10ms window=3
 at 20ms slow n3 disk 40ms for=2s
 at 20ms slow leader links 4ms
 at 80ms heal
@@ -194,6 +195,10 @@ fn malformed_lines_are_refused() {
     refused("at 1ms c0 put k \"v", "line 2: a quoted word does not end on its line");
     refused("at 1ms clog n0", "line 2: \"n0\" is not a link, such as n0>n1");
     refused("at 1ms cut for=1ms", "line 2: \"for=1ms\" is not a link, such as n0>n1");
+    refused(
+        "at 1ms reconfigure window=2",
+        "line 2: expected until=EPOCH every=TIME, in this order and before the settings",
+    );
     refused("at 1ms cut n0>n1 times=2", "line 2: times=K needs for=TIME, the duration of each repetition");
     refused(
         "at 1ms isolate n0 for=1ms gap=2ms",
@@ -252,6 +257,8 @@ fn contradictory_settings_are_refused_at_their_line() {
     refused("at 1ms clog n0>n1 n1>n0 n0>n1", "line 2: n0>n1 is named twice");
     refused("at 1ms cut n0>n1 for=1ms times=1", "line 2: times=1 is not within 2 to 1000");
     refused("at 1ms cut n0>n1 for=0s times=2 gap=1ms", "line 2: a repeated fault needs for and gap above zero");
+    refused("at 1ms reconfigure until=1 every=0s", "line 2: every=0s is shorter than 1ms");
+    refused("at 1ms reconfigure until=0 every=1ms", "line 2: a cluster begins in epoch 0, so until must be at least 1");
     refused("network queue=0", "line 2: queue=0 is not within 1 to 4096");
     refused("order slow-link n0>n7 1ms", "line 2: there is no n7: the cluster has 3 nodes, counted from n0");
     refused("order slow-link n0>n0 1ms", "line 2: n0 has no link to itself");

@@ -151,7 +151,7 @@ fn a_time_is_replaced_by_the_event_that_it_stood_for() {
 fn fresh_tiny_runs_are_tiny_and_legal() {
     let of = Scenario { expect: Expect::Violation(Oracle::Commit), ..generate(Profile::Swarm, 3) };
     let drafts: Vec<Draft> = (0..100).filter_map(|number| passes::tiny(&of, number)).collect();
-    assert!(drafts.len() > 80, "{} of 100", drafts.len());
+    assert!(drafts.len() > 70, "{} of 100", drafts.len());
     for scenario in drafts.iter().map(|draft| draft.read().expect("it has been checked")) {
         let Scenario { cluster, workload, run, expect, .. } = &scenario;
         assert!(

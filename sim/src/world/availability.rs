@@ -74,6 +74,8 @@ struct Waiting {
     key: RequestKey,
     kind: Option<Kind>,
     since: Time,
+    /// The number of requests that waited in the whole cluster when this one arrived.
+    ahead: usize,
 }
 
 /// Refusals in a row, without a long pause between two of them.
@@ -135,7 +137,8 @@ impl Availability {
     pub(super) fn asked(&mut self, id: NodeId, connection: ConnectionId, request: &ClientRequest, now: Time) {
         // A watch is answered when its keys change.
         if !matches!(request, ClientRequest::Watch { .. } | ClientRequest::WatchCredit { .. }) {
-            let waiting = Waiting { connection, key: request.key(), kind: Kind::of(request), since: now };
+            let (key, kind) = (request.key(), Kind::of(request));
+            let waiting = Waiting { connection, key, kind, since: now, ahead: self.queue_length() };
             self.members[usize::from(id.0)].waiting.push(waiting);
         }
     }
@@ -143,6 +146,11 @@ impl Availability {
     /// The member learns that the connection is closed.
     pub(super) fn closed(&mut self, id: NodeId, connection: ConnectionId) {
         self.members[usize::from(id.0)].waiting.retain(|waiting| waiting.connection != connection);
+    }
+
+    /// The number of requests that wait in the whole cluster.
+    fn queue_length(&self) -> usize {
+        self.members.iter().map(|service| service.waiting.len()).sum()
     }
 
     fn is_calm(&self, from: NodeId, to: NodeId, since: Time) -> bool {
@@ -235,10 +243,11 @@ impl World {
     /// quorum round, for its own round, for the end of a question to the leader, and for its own question. Each is
     /// given up after an election timeout, at the next retry. At a leader, each delegate in turn may miss its time. And
     /// requests may queue: half an election timeout is enough to commit a whole window, and a batch may hold only one
-    /// request.
+    /// request. The queue may have been longer when a request arrived than it is now.
     fn answer_bound(&self) -> Span {
         let Options { election_timeout, heartbeat, delegate, .. } = &self.scenario.cluster.options;
-        let waiting: usize = self.availability.members.iter().map(|service| service.waiting.len()).sum();
+        let requests = self.availability.members.iter().flat_map(|service| &service.waiting);
+        let waiting = requests.map(|it| it.ahead).fold(self.availability.queue_length(), usize::max);
         let windows = waiting as u64 / self.scenario.cluster.window;
         let queue = Span(election_timeout.0 / 2).times(windows);
         let retry = heartbeat.times(2);

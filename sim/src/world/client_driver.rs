@@ -308,7 +308,8 @@ impl World {
                     self.clients[usize::from(name)].calls[endpoint.0].connection = None;
                     ClientInput::Disconnected { endpoint }
                 }
-                None => return,
+                // The news may have overtaken the answer to the client's call. Then the first request gets a reset.
+                None => return self.connections[connection.0 as usize].broken = false,
             },
             Item::ConnectAnswered { client: (_, life), endpoint, attempt, connection } => {
                 let call = Some(&mut client.calls[endpoint]).filter(|_| client.life == life);

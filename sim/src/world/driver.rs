@@ -565,6 +565,9 @@ impl World {
         self.count_note(note);
         self.mark_note(id, note);
         self.check(|ghost| ghost.note(now, id, note));
+        if let Note::Proposed { index, recovered: true, .. } = note {
+            self.check_recovery_window(id, *index);
+        }
         let process = &mut self.processes[usize::from(id.0)];
         match note {
             Note::Leading { view, .. } => process.leading = Some(*view),

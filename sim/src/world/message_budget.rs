@@ -2,7 +2,7 @@
 //!
 //! Members have two reasons to send messages. The first is time: with each heartbeat every member may send a little to
 //! every other. The second is work: an index that a core member has yet to execute, a new index, a client operation,
-//! an entry in the gap that a new view leaves with `index_exclusivity`.
+//! an entry in the gap that a new view leaves with `index_exclusivity`, an entry that is still in flight.
 //! Over 20,000 seeds the busiest run needed 1.1 messages per reason and member, and half of all runs needed 0.3 or
 //! fewer. A member that replies to every reply, or repeats a request that nobody can answer, exceeds any such budget
 //! even if everything gets done in the end.
@@ -29,12 +29,15 @@ pub(super) struct Progress {
     furthest: Index,
     /// Proposals that fill the gaps of new views. They may not be executed yet when all clients are done.
     gaps: u64,
+    /// The last index in any log. A leader outside the core may still be filling a window to end an epoch.
+    last: Index,
 }
 
 impl World {
     /// The current state of the run.
     pub(super) fn progress(&self) -> Progress {
         let pending: usize = self.clients.iter().map(|client| client.pending.len()).sum();
+        let nodes = self.processes.iter().filter_map(|process| process.node.as_ref());
         Progress {
             at: self.now(),
             sent: self.outcome.sent.total(),
@@ -43,6 +46,7 @@ impl World {
             executed: self.core_applied().map(|index| index.0).sum(),
             furthest: self.core_applied().max().unwrap_or(Index::ZERO),
             gaps: self.outcome.counters.get(Counter::GapsFilled),
+            last: nodes.map(|node| node.status().last).max().unwrap_or(Index::ZERO),
         }
     }
 
@@ -64,7 +68,9 @@ impl World {
         let learned = now.executed.saturating_sub(before.executed);
         let news = now.furthest.0.saturating_sub(before.furthest.0) + (now.ended - before.ended);
         let gaps = now.gaps.saturating_sub(before.gaps);
-        MESSAGES_PER_REASON * nodes * (REASONS_BASE + nodes * beats + learned + 2 * news + gaps) + before.stuck
+        let in_flight = now.last.0.saturating_sub(now.furthest.0);
+        let work = learned + 2 * news + gaps + in_flight;
+        MESSAGES_PER_REASON * nodes * (REASONS_BASE + nodes * beats + work) + before.stuck
     }
 }
 

@@ -76,7 +76,7 @@ use crate::{
     ghost::Ghost,
     guard::run_caught,
     oracle::{Oracle, Violation},
-    outcome::Outcome,
+    outcome::{Counter, Outcome},
     scenario::{Action, Condition, Order, Scenario},
     simulation::{AnyService, Subject},
 };
@@ -406,6 +406,7 @@ impl World {
         }
         outcome.ended = self.now();
         outcome.operations = self.records.len() as u64;
+        outcome.counters.add(Counter::ChangesCommitted, self.last_epoch().0.into());
         if let Some(ghost) = &self.ghost {
             outcome.checks.add(ghost.checks());
         }

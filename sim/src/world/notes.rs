@@ -1,13 +1,24 @@
-//! Counts the trace events of nodes for the report.
+//! Counts the trace events of nodes for the report, and checks those that the ghost cannot judge.
 
 use super::World;
-use crate::outcome::Counter;
+use crate::{oracle::Oracle, outcome::Counter};
 use ios_core::{
     batch::Batch,
+    ids::{Index, NodeId},
     interface::{Ignored, Learned, Note, StepDown},
 };
 
 impl World {
+    /// A leader proposes a recovered entry again. That index was in the window of an earlier leader, so the ghost's
+    /// check always passes. But the window of this leader must hold it, too, or it may not know where its epoch ends.
+    pub(super) fn check_recovery_window(&mut self, id: NodeId, index: Index) {
+        let Some(node) = &self.processes[usize::from(id.0)].node else { return };
+        let limit = node.status().commit_index.plus(node.configuration().window());
+        if index > limit {
+            self.report_violation(Oracle::Window, format!("{id} proposes {index} again; its window ends at {limit}"));
+        }
+    }
+
     pub(super) fn count_note(&mut self, note: &Note) {
         if let Note::Chosen { index, .. } = note
             && *index > self.ghost().chosen_prefix()

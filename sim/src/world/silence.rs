@@ -16,16 +16,10 @@
 use super::{World, claims::LEASE_MAX, client::SimClient, trace_event::TraceEvent};
 use crate::{
     choice::Stream,
-    ghost::Ghost,
     outcome::Counter,
     scenario::{Liveness, Target},
 };
-use ios_core::{
-    ids::{Epoch, Index},
-    message::Status,
-    service::Service,
-    time::Span,
-};
+use ios_core::{ids::Index, message::Status, service::Service, time::Span};
 
 /// Sessions and leases must expire if their time to live is at most this part of the phase.
 const EXPIRY_PART: u64 = 4;
@@ -57,16 +51,16 @@ impl World {
         }
         let core = self.budget.core();
         let hears_leader = !self.leader_is_cut_off();
-        let last_epoch = self.ghost.as_ref().map_or(Epoch::ZERO, Ghost::last_epoch);
+        let last_epoch = self.last_epoch();
         let mut first: Option<Index> = None;
         for id in core.iter() {
             let Some(node) = &self.processes[usize::from(id.0)].node else { return Some(format!("{id} is down")) };
             let Status { commit_index, applied, sessions, unknown, log_incomplete, .. } = node.status();
             let common = *first.get_or_insert(commit_index);
-            // A leader proposes entries for the repair of a log only if its disk votes.
-            let why = if log_incomplete && node.votes() {
+            // A repair may need new entries. A leader proposes them only for a member that it hears and that votes.
+            let why = if hears_leader && log_incomplete && node.votes() {
                 "has an incomplete log".to_string()
-            } else if unknown > 0 {
+            } else if hears_leader && unknown > 0 {
                 format!("has {unknown} unreadable records")
             } else if applied < commit_index {
                 format!("has executed up to {applied} of {commit_index}")

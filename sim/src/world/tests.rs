@@ -4,7 +4,6 @@ use super::*;
 use crate::{
     choice::mix,
     generator::{Profile, generate},
-    outcome::Counter,
     scenario::{Liveness, Workload},
 };
 use checker::history::{Answer, Data, Marks, Outcome as Past, Verb};
@@ -141,6 +140,14 @@ fn each_kind_of_fault_is_injected_and_counted() {
     check("at 1200ms crash c0", &[(ClientCrashes, 1)]);
     check("at 1200ms disconnect c0", &[(ClientDisconnects, 1)]);
     check("at 1200ms pause c0 for=300ms", &[(ClientPauses, 1)]);
+}
+
+#[test]
+fn an_operator_who_retries_waits_for_a_leader_and_stops_at_the_wanted_epoch() {
+    let once = planned("at 1ms change leader window=2");
+    assert_eq!(once.counters.get(Counter::ChangesCommitted), 0, "nobody leads yet");
+    check("at 1ms reconfigure until=1 every=50ms window=2", &[(Counter::ChangesCommitted, 1)]);
+    check("at 1ms reconfigure until=3 every=50ms window=2", &[(Counter::ChangesCommitted, 3)]);
 }
 
 #[test]
@@ -380,6 +387,16 @@ fn newborn() -> (World, NodeId) {
 
 fn found(world: &World) -> Option<Oracle> {
     world.outcome.violation.as_ref().map(|violation| violation.oracle)
+}
+
+#[test]
+fn an_entry_that_is_recovered_beyond_the_window_of_its_leader_is_found() {
+    let (mut world, id) = newborn();
+    let window = Index(world.scenario.cluster.window);
+    world.check_recovery_window(id, window);
+    assert_eq!(found(&world), None);
+    world.check_recovery_window(id, window.next());
+    assert_eq!(found(&world), Some(Oracle::Window));
 }
 
 #[test]

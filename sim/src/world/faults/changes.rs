@@ -1,6 +1,6 @@
 //! Changes of the configuration, asked for by an operator.
 
-use super::{Change, Fault, Occurrence};
+use super::{Change, Fault, Occurrence, Reconfigure};
 use crate::{
     outcome::Counter,
     scenario::{
@@ -10,14 +10,15 @@ use crate::{
         fields::Value,
         parse::{Words, unknown},
     },
-    world::World,
+    world::{World, item::Item},
 };
 use ios_core::{
     configuration::{self, Configuration},
-    ids::NodeId,
+    ids::{Epoch, NodeId},
     level,
     membership::{Edit, Roster, Setting},
     message::ClientRequest,
+    time::Span,
 };
 use std::fmt;
 
@@ -89,11 +90,47 @@ impl Argument for Settings {
     }
 }
 
+/// `until=EPOCH every=TIME`: the epoch that an operator wants to reach, and the time between two requests.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Retry {
+    pub until: Epoch,
+    pub every: Span,
+}
+
+impl Retry {
+    /// The shortest interval. It limits the number of requests in a run.
+    pub const EVERY_MIN: Span = Span::millis(1);
+}
+
+impl Argument for Retry {
+    fn read(rest: &mut Words<'_>) -> Result<Self, String> {
+        match (rest.pair(), rest.pair()) {
+            (Some(("until", epoch)), Some(("every", time))) => {
+                Ok(Self { until: Epoch(Value::read(epoch)?), every: Value::read(time)? })
+            }
+            _ => Err("expected until=EPOCH every=TIME, in this order and before the settings".into()),
+        }
+    }
+
+    fn write(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, " until={} every={}", self.until.0, self.every)
+    }
+
+    fn check(&self, _: &Scenario, _: bool) -> Result<(), String> {
+        let Self { until, every } = *self;
+        check::require(until > Epoch::ZERO, || "a cluster begins in epoch 0, so until must be at least 1".into())?;
+        check::require(every >= Self::EVERY_MIN, || format!("every={every} is shorter than {}", Self::EVERY_MIN))?;
+        check::time(every)
+    }
+}
+
 impl Scenario {
     /// The configuration that the cluster is founded with, and one for each change in the plan.
     pub fn configurations(&self) -> Result<Vec<Configuration>, String> {
         let changes = self.plan.iter().filter_map(|line| match &line.action {
-            Action::Change(change) => Some(change.settings.applied_to(&self.cluster)),
+            Action::Change(Change { settings, .. }) | Action::Reconfigure(Reconfigure { settings, .. }) => {
+                Some(settings.applied_to(&self.cluster))
+            }
             Action::Replace(_) | Action::Members(_) => Some(self.cluster.configuration()),
             _ => None,
         });
@@ -102,20 +139,41 @@ impl Scenario {
 }
 
 impl Fault for Change {
-    /// A change that sets nothing new begins an epoch, too.
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
-        let Some(roster) = world.roster_of(Target::Node(occurrence.node())) else { return false };
-        let Settings { values, level } = &self.settings;
-        let (mut change, before) = (roster.as_change(), &roster.in_force.draft);
-        values.iter().for_each(|setting| setting.apply(&mut change.draft));
-        let level = before.level_of_change_to(&change.draft).max(level.unwrap_or(level::FIRST));
-        world.outcome.counters.count(Counter::ChangesAsked);
-        world.ask_for_change(roster.node, change.at_level(level), false);
+        world.ask_to_set(Target::Node(occurrence.node()), &self.settings)
+    }
+}
+
+impl Fault for Reconfigure {
+    fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
+        if world.last_epoch() >= self.retry.until {
+            return false;
+        }
+        world.ask_to_set(Target::Leader, &self.settings);
+        let occurrence = Occurrence { nth: occurrence.nth + 1, ..occurrence };
+        world.later(Some(self.retry.every), Item::Fault { occurrence, begins: true });
         true
     }
 }
 
 impl World {
+    /// The epoch of the last committed change, which is also the number of changes so far.
+    pub(in crate::world) fn last_epoch(&self) -> Epoch {
+        self.ghost.as_ref().map_or(Epoch::ZERO, |ghost| ghost.last_epoch())
+    }
+
+    /// Asks a member for these settings. A change that sets nothing new begins an epoch, too. Returns false if there is
+    /// no such member, or if it is down or paused.
+    fn ask_to_set(&mut self, target: Target, Settings { values, level }: &Settings) -> bool {
+        let Some(roster) = self.roster_of(target) else { return false };
+        let (mut change, before) = (roster.as_change(), &roster.in_force.draft);
+        values.iter().for_each(|setting| setting.apply(&mut change.draft));
+        let level = before.level_of_change_to(&change.draft).max(level.unwrap_or(level::FIRST));
+        self.outcome.counters.count(Counter::ChangesAsked);
+        self.ask_for_change(roster.node, change.at_level(level), false);
+        true
+    }
+
     /// The roster of a member that runs and is not paused.
     pub(super) fn roster_of(&self, target: Target) -> Option<Roster> {
         let process = &self.processes[usize::from(self.resolve(target, None)?.0)];

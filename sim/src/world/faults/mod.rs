@@ -16,7 +16,7 @@ mod messages;
 mod operators;
 
 pub use super::bit_rot::{Damage, RotPart};
-pub use changes::Settings;
+pub use changes::{Retry, Settings};
 pub use clocks::{Ppm, Shift};
 pub use disks::{Blocked, Slow};
 pub use links::Sides;
@@ -238,6 +238,8 @@ faults! {
     /// spare machines join with empty disks, the leader hands over if it is to go, and the leader is asked for the
     /// change. Only changes are asked for after which the core contains both quorums.
     "members" Members { nodes: NodeSet, lasting: Lasting }
+    /// Repeats `change leader` until the cluster reaches the given epoch, by any change, or until the faults end.
+    "reconfigure" Reconfigure { retry: Retry, settings: Settings }
 }
 
 impl Action {
