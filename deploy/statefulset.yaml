@@ -108,7 +108,7 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          # A rolling update goes on with the next member when this one votes and follows a leader again.
+          # A rolling update goes on with the next member when this one votes, follows a leader and has caught up.
           readinessProbe:
             httpGet:
               path: /readyz

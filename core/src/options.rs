@@ -300,9 +300,16 @@ impl Options {
         }
     }
 
+    /// The time between a leader's heartbeats: `heartbeat`, or half the lease if that would lapse between two of them.
+    /// A change of the configuration can bring a lease that the options of some members do not suit.
+    pub fn heartbeat_for(&self, configuration: &Configuration) -> Span {
+        let too_short = configuration.lease().map(|lease| lease.relied_on()).filter(|lease| *lease <= self.heartbeat);
+        too_short.map_or(self.heartbeat, |lease| Span(lease.0 / 2))
+    }
+
     /// Checks the values against the cluster-wide configuration.
     pub fn check_for(&self, configuration: &Configuration) -> Result<(), BadOption> {
-        if configuration.lease().is_some_and(|lease| lease.relied_on() <= self.heartbeat) {
+        if self.heartbeat_for(configuration) != self.heartbeat {
             let why = "must be so short that a lease is renewed before it lapses";
             return Err(BadOption { name: "heartbeat", why });
         }

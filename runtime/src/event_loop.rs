@@ -19,7 +19,7 @@ use crate::{
     http::PageData,
     links::{Source, clients::Clients, peers::Peers, read_buffer::ReadBuffer},
     log_limiter::LogLimiter,
-    notes::{Counters, NoteLog},
+    notes::{Counters, NoteLog, log_shortened_heartbeat},
     slow::SlowLog,
     timer::Timer,
 };
@@ -279,6 +279,7 @@ impl<S: Service> EventLoop<S> {
                 sync_times: self.disk.times(),
                 disk_outstanding: self.disk.outstanding(),
                 storage: self.disk.storage(now),
+                lag: self.node.lag(),
             };
             etcd.answer(now, &page_data, &mut self.state.inputs);
         }
@@ -412,10 +413,13 @@ impl<S: Service> EventLoop<S> {
                 Output::Note(note) => {
                     self.counters.take(&note);
                     self.note_log.log(now, &note);
+                    has_other_members |= matches!(note, Note::Entered { .. } | Note::Installed { .. });
                     match note {
                         Note::Slow { .. } => self.slow.log_requests(*begun, now, &note),
                         Note::Promised { .. } => self.host_info.record_view(now),
-                        Note::Entered { .. } | Note::Installed { .. } => has_other_members = true,
+                        Note::Opened { .. } | Note::Entered { .. } => {
+                            log_shortened_heartbeat(self.node.shortened_heartbeat());
+                        }
                         _ => {}
                     }
                 }

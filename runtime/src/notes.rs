@@ -1,7 +1,11 @@
 //! Counts and logs the trace events ([`Note`]) of a node, each kind at a level that fits its frequency.
 
 use crate::log_limiter::LogLimiter;
-use ios_core::{ids::NodeId, interface::Note, time::Time};
+use ios_core::{
+    ids::NodeId,
+    interface::Note,
+    time::{Span, Time},
+};
 use std::{collections::BTreeMap, fmt};
 
 /// Lines of one kind that are logged without rate limit: an election or a start brings a few at once.
@@ -106,6 +110,16 @@ kinds! {
     Entered "epoch_entered",
     ReadIndexAnswered "read_referred",
     Slow "slow",
+}
+
+/// Warns if the node does not follow its option `heartbeat`.
+pub(crate) fn log_shortened_heartbeat(heartbeat: Option<Span>) {
+    if let Some(heartbeat) = heartbeat {
+        tracing::warn!(
+            "`heartbeat` is too long for the lease of the cluster, so this member uses {heartbeat} while it leads. Set \
+             a shorter one in [timing], or a longer lease with `ios cluster set`"
+        );
+    }
 }
 
 /// Writes trace events to the log: events for operators at `info` or above and rate-limited, those that explain a view

@@ -32,10 +32,18 @@ pub fn after_start(error: &ServerError, file: &ClusterFile, command: &ServeComma
 
 /// Whether the other members cannot repair a directory with this error.
 fn is_beyond_repair(error: &OpenError) -> bool {
-    use JournalError::{ForeignSegment, Identity, IdentityMissing, IdentityUnreadable, Retired};
+    use JournalError::{ForeignSegment, Identity, IdentityMissing, IdentityOutdated, IdentityUnreadable, Retired};
     match error {
         OpenError::Journal(error) => {
-            matches!(error, ForeignSegment { .. } | Identity(_) | IdentityMissing | IdentityUnreadable { .. } | Retired)
+            matches!(
+                error,
+                ForeignSegment { .. }
+                    | Identity(_)
+                    | IdentityMissing
+                    | IdentityOutdated
+                    | IdentityUnreadable { .. }
+                    | Retired
+            )
         }
         OpenError::Diverged(_) | OpenError::Apart(_) | OpenError::Promise(_) | OpenError::Configuration => true,
         _ => false,

@@ -6,6 +6,7 @@ use ios_core::{
     time::Span,
 };
 use runtime::client::ask;
+use std::fs;
 
 #[test]
 fn settings_change_while_the_cluster_runs_and_outlast_a_crash_of_all_members() {
@@ -51,4 +52,44 @@ fn a_longer_session_ttl_and_a_shorter_history_take_effect_at_all_members() {
     assert!(String::from_utf8_lossy(&old.stderr).contains("compacted"), "{old:?}");
     let shorter = cluster.command(&["cluster", "set", "session_ttl=60s"]).output().unwrap();
     assert!(String::from_utf8_lossy(&shorter.stderr).contains("may only grow"), "{shorter:?}");
+}
+
+#[test]
+fn a_heartbeat_that_does_not_suit_the_lease_is_shortened_and_prevents_nothing() {
+    const LEASE: &str = "[cluster]\nlease = \"200ms/0ppm\"\n";
+    const WARNING: &str = "`heartbeat` is too long for the lease of the cluster, so this member uses 100ms";
+    let mut cluster = Cluster::start(1, LEASE);
+    cluster.ios(&["put", "a", "1"]);
+    cluster.kill(0);
+    assert!(!cluster.log(0).contains(WARNING));
+    cluster.edit_config(|text| text.replace(LEASE, "[timing]\nheartbeat = \"240ms\"\n"));
+    cluster.start_member(0);
+    cluster.leader();
+    assert!(cluster.log(0).contains(WARNING), "{}", cluster.log(0));
+    cluster.ios(&["cluster", "set", "window=32"]);
+    let refused = cluster.command(&["cluster", "set", "lease=100ms/0ppm"]).output().unwrap();
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("n0: option heartbeat"), "{refused:?}");
+}
+
+#[test]
+fn a_member_whose_identity_file_is_of_an_earlier_epoch_than_its_log_does_not_start() {
+    let mut cluster = Cluster::start(3, "");
+    cluster.ios(&["put", "a", "1"]);
+    let leader = cluster.leader();
+    let (data, id) = (cluster.data(leader), leader.to_string());
+    let old = fs::read(data.join("identity")).unwrap();
+    cluster.ios(&["cluster", "set", "window=8"]);
+    cluster.ios(&["put", "a", "2"]);
+    cluster.kill(leader);
+    fs::write(data.join("identity"), old).unwrap();
+    let data = data.to_str().unwrap();
+    let refusal = |arguments: &[&str]| {
+        let output = cluster.command(arguments).output().unwrap();
+        let why = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert!(!output.status.success() && why.contains("the identity file is older than the log"), "{output:?}");
+        why
+    };
+    refusal(&["fsck", data]);
+    let why = refusal(&["serve", "--id", &id, "--data", data]);
+    assert!(why.contains("--replace"), "{why}");
 }

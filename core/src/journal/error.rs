@@ -18,6 +18,8 @@ pub enum JournalError {
         /// Number of readable slots.
         readable: usize,
     },
+    /// The log holds an acceptance of a later epoch than the identity file names, so that file has lost a write.
+    IdentityOutdated,
     /// The directory belongs to another node.
     ForeignNode {
         /// The node that it belongs to.
@@ -63,6 +65,11 @@ impl fmt::Display for JournalError {
                 "the identity file is damaged: {readable} of its slots are readable and no two of them agree. The \
                  votes of this member are lost, and starting without them could lose data. Check the disk; the others \
                  go on without this member"
+            ),
+            JournalError::IdentityOutdated => f.write_str(
+                "the identity file is older than the log, so votes of this member are lost, and starting without them \
+                 could lose data. If the file was replaced, put the newer one back. Else check the disk; the others go \
+                 on without this member",
             ),
             JournalError::ForeignNode { found, wanted } => write!(
                 f,

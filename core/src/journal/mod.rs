@@ -361,6 +361,11 @@ impl Journal {
         opened.incarnation = Incarnation(opened.incarnation.0 + 1);
         let named = identity.stored.snapshot;
         let mut recovered = fold.finish(opened.clone(), named.map_or(Index::ZERO, |seal| seal.index));
+        // A member accepts entries of an epoch only after its identity names that epoch.
+        let views = recovered.entries.iter().filter_map(|entry| entry.accepted.as_ref().map(|(view, _)| *view));
+        if views.max().is_some_and(|view| view.epoch() > opened.promised.epoch()) {
+            return Err(JournalError::IdentityOutdated);
+        }
         recovered.snapshot = named.filter(|seal| snapshot::read_snapshot(disk, seal, restore));
         let counts = |file: &FileId| match file {
             FileId::Identity => true,

@@ -37,7 +37,7 @@ use crate::{
         Answer, Machine, Service,
         snapshot::{Restorer, Snapshotter},
     },
-    time::Time,
+    time::{Span, Time},
 };
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -193,7 +193,6 @@ impl<S: Service> Node<S> {
         see: impl FnOnce(&Recovered),
     ) -> Result<Self, OpenError> {
         config.options.check().map_err(OpenError::Option)?;
-        config.options.check_for(&config.configuration).map_err(OpenError::Option)?;
         let genesis = config.configuration.genesis_hash();
         service.configure(&config.configuration);
         let blank = Machine::new(service, config.configuration.session_ttl());
@@ -394,6 +393,18 @@ impl<S: Service> Node<S> {
             unknown: self.replica.log().unknown_count(),
             log_incomplete: self.replica.is_incomplete(),
         }
+    }
+
+    /// The number of entries that this node knows to be committed and has not executed yet. `None` while it waits for a
+    /// snapshot or for the repair of its log.
+    pub fn lag(&self) -> Option<u64> {
+        (!self.replica.is_repairing()).then(|| self.replica.known_commit_index().0.saturating_sub(self.applied.0))
+    }
+
+    /// The time between this node's heartbeats, if the lease in force needs a shorter one than the option.
+    pub fn shortened_heartbeat(&self) -> Option<Span> {
+        let options = &self.config.options;
+        Some(options.heartbeat_for(self.configuration())).filter(|heartbeat| *heartbeat != options.heartbeat)
     }
 
     /// The epoch in which this node votes.

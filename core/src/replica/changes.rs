@@ -57,7 +57,9 @@ impl Replica {
             return Err(format!("it can change at most {} times", View::EPOCH_MAX));
         }
         let changed = self.configuration.changed_by(change).map_err(|error| error.to_string())?;
-        self.options.check_for(&changed).map_err(|error| error.to_string())?;
+        if changed.lease() != self.configuration.lease() {
+            self.options.check_for(&changed).map_err(|error| format!("{}: {error}", self.me))?;
+        }
         Ok(changed)
     }
 

@@ -431,6 +431,16 @@ impl Replica {
         self.incomplete.is_some()
     }
 
+    /// Whether this replica waits for a snapshot, or for the repair of its log.
+    pub fn is_repairing(&self) -> bool {
+        self.lacks_state() || self.is_incomplete() || self.log.unknown_count() > 0
+    }
+
+    /// The highest commit index that this replica has heard of, whether or not it has the entries.
+    pub fn known_commit_index(&self) -> Index {
+        self.learner.known_commit_index(&self.log)
+    }
+
     /// The leader to which clients should turn, as far as it is known.
     pub fn leader(&self) -> Option<NodeId> {
         match self.role {

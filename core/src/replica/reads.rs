@@ -195,7 +195,7 @@ impl Replica {
         }
         let is_alone = self.others().is_empty();
         let Role::Leader(leader) = &mut self.role else { return };
-        self.timers[Timer::Heartbeat] = turn.now + self.options.heartbeat;
+        self.timers[Timer::Heartbeat] = turn.now + self.options.heartbeat_for(&self.configuration);
         leader.sample(self.log.commit_index(), turn.now, self.options.election_timeout);
         leader.stalls = stalls;
         if stalls && leader.opened && !is_alone && leader.window.last() <= self.log.commit_index() {

@@ -12,7 +12,7 @@ use ios_core::{
     histogram::Latencies,
     ids::{ClusterId, Incarnation, Index, NodeId, Revision, View},
     interface::Note,
-    message::{ClientRequest, Filled, Host, Report, Status},
+    message::{ClientRequest, Filled, Host, Report, Status, Storage},
     options::Options,
 };
 use mio::{Events, Poll, Waker};
@@ -56,6 +56,8 @@ struct Side {
     address: SocketAddr,
     now: Time,
     status: Status,
+    lag: Option<u64>,
+    storage: Storage,
     node: VecDeque<Input>,
     counters: Counters,
 }
@@ -75,7 +77,17 @@ fn side(status: Status) -> Side {
     port.listen(listener, "HTTP", None);
     let mut counters = Counters::default();
     counters.take(&Note::Whole);
-    Side { poll, port, address, now: Time(1), status, node: VecDeque::new(), counters }
+    Side {
+        poll,
+        port,
+        address,
+        now: Time(1),
+        status,
+        lag: Some(0),
+        storage: Storage::Writable,
+        node: VecDeque::new(),
+        counters,
+    }
 }
 
 impl Side {
@@ -129,7 +141,8 @@ impl Side {
             dropped: 5,
             sync_times: &SyncTimes::default(),
             disk_outstanding: 0,
-            storage: Default::default(),
+            storage: self.storage.clone(),
+            lag: self.lag,
         };
         self.port.answer(self.now, &page_data, &mut self.node);
         self.port.serve(self.now, member, &mut self.node);
@@ -322,20 +335,28 @@ fn a_client_that_goes_away_is_noticed_even_if_it_has_sent_too_much() {
 
 #[test]
 fn readiness_reports_the_failed_check() {
-    let check = |change: fn(&mut Status), words: &str| {
-        let mut side = side(status(change));
+    let check = |change: fn(&mut Side), words: &str| {
+        let mut side = side(status(|_| ()));
+        change(&mut side);
         let (code, verbose) = side.get("/readyz?verbose");
         assert!(code == 503 && verbose.contains(words), "{verbose}");
         let (code, health) = side.get("/health");
         assert!(code == 503 && health.starts_with("{\"health\":\"false\",\"reason\":\""), "{health}");
         assert_eq!(side.get("/livez"), (200, "ok\n".to_owned()));
     };
-    check(|status| status.leader = None, "[-]leader-known failed: no leader is known; the node is follower\n");
-    check(|status| status.reachable.clear(), "[-]leader-heard failed: no link to n0\nnot ready: leader-heard\n");
-    check(|status| status.role = "stopping".to_owned(), "[-]running failed: the node is stopping\n");
-    check(|status| status.role = "learner".to_owned(), "[-]running failed: the node is learner\n");
+    check(|side| side.status.leader = None, "[-]leader-known failed: no leader is known; the node is follower\n");
+    check(
+        |side| side.status.reachable.clear(),
+        "[-]leader-heard failed: no link to n0\n[+]caught-up ok\n[+]writable ok\nnot ready: leader-heard\n",
+    );
+    check(|side| side.status.role = "stopping".to_owned(), "[-]running failed: the node is stopping\n");
+    check(|side| side.status.role = "learner".to_owned(), "[-]running failed: the node is learner\n");
+    check(|side| side.lag = Some(4097), "[-]caught-up failed: the node is 4097 entries behind\n");
+    check(|side| side.lag = None, "[-]caught-up failed: the node waits for a snapshot, or repairs its log\n");
+    check(|side| side.storage = Storage::Full, "[-]writable failed: the disk takes no writes; see `ios doctor`\n");
     let mut side = side(status(|_| ()));
-    let verbose = "[+]running ok\n[+]leader-known ok\n[+]leader-heard ok\nok\n";
+    side.lag = Some(4096);
+    let verbose = "[+]running ok\n[+]leader-known ok\n[+]leader-heard ok\n[+]caught-up ok\n[+]writable ok\nok\n";
     assert_eq!(side.get("/readyz?verbose"), (200, verbose.to_owned()));
     assert_eq!(side.get("/health"), (200, "{\"health\":\"true\",\"reason\":\"\"}\n".to_owned()));
 }

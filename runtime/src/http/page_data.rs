@@ -19,6 +19,9 @@ pub(super) const ROLES: [(&str, &str); 8] = [
     ("stopping", "stopping"),
 ];
 
+/// A ready member lags by at most this many entries: the widest window, and the limit of the alert `IosMemberBehind`.
+const LAG_MAX: u64 = 4096;
+
 /// The state of a member at one moment.
 pub(crate) struct PageData<'a> {
     pub(crate) report: Report,
@@ -37,6 +40,8 @@ pub(crate) struct PageData<'a> {
     pub(crate) disk_outstanding: usize,
     /// Whether the data directory accepts writes.
     pub(crate) storage: Storage,
+    /// Committed entries that are not executed yet; `None` during a repair ([`ios_core::Node::lag`]).
+    pub(crate) lag: Option<u64>,
 }
 
 /// Counters of the port for HTTP and clients of etcd.
@@ -61,8 +66,8 @@ impl PageData<'_> {
         self.report.status.leader.is_some_and(|leader| leader != self.report.status.node)
     }
 
-    /// The conditions under which the member can serve clients.
-    pub(super) fn checks(&self) -> [Check; 3] {
+    /// The conditions under which the member can serve clients, and counts in a quorum.
+    pub(super) fn checks(&self) -> [Check; 5] {
         let Status { role, leader, node, reachable, .. } = &self.report.status;
         // A learner has no vote. If it were ready, a rolling restart would stop another member, and lose the quorum.
         let runs = !matches!(role.as_str(), "opening" | "founding" | "learner" | "stopping");
@@ -71,10 +76,20 @@ impl PageData<'_> {
         let check = |name, holds: bool, why: String| Check { name, failed: (!holds).then_some(why) };
         let silent =
             leader.map_or("there is no leader to hear from".to_owned(), |leader| format!("no link to {leader}"));
+        let behind = match self.lag {
+            Some(lag) => format!("the node is {lag} entries behind"),
+            None => "the node waits for a snapshot, or repairs its log".to_owned(),
+        };
         [
             check("running", runs && !recovers, format!("the node is {role}")),
             check("leader-known", leader.is_some(), format!("no leader is known; the node is {role}")),
             check("leader-heard", hears && leader.is_some(), silent),
+            check("caught-up", self.lag.is_some_and(|lag| lag <= LAG_MAX), behind),
+            check(
+                "writable",
+                self.storage == Storage::Writable,
+                "the disk takes no writes; see `ios doctor`".to_owned(),
+            ),
         ]
     }
 }
