@@ -68,6 +68,10 @@ impl ClusterHealth {
             let members = ask_all(global)?;
             let left = deadline.since(clock.now());
             let commit = commit(&members, left.max(Span::millis(1)));
+            if commit.is_ok() && statuses(&members).any(|status| status.leader.is_none()) {
+                // The reports are older than the commit, and may be from the last moment of an election.
+                return Ok(Self { members: ask_all(global)?, commit });
+            }
             if commit.is_ok() || clock.now() >= deadline {
                 return Ok(Self { members, commit });
             }

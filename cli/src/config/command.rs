@@ -129,6 +129,9 @@ fn to_text(file: &str, settings: &[ResolvedSetting], origin: bool) -> String {
             let heading =
                 if resolved.section == "member" { "[[member]]".to_owned() } else { format!("[{}]", resolved.section) };
             text += &format!("{blank}{heading}\n");
+            if origin && resolved.section == "cluster" {
+                text += "# These only found a cluster. Later its data directories decide: see `ios cluster show`.\n";
+            }
             table = Some((&resolved.section, resolved.table_line));
         }
         let setting = format!("{} = {}", resolved.key, resolved.value);

@@ -1,5 +1,6 @@
 //! The next step for a finding: a sentence, and if possible complete shell commands.
 
+use super::statuses;
 use crate::{members::Member, shell_commands::quoted};
 use std::path::Path;
 
@@ -50,10 +51,17 @@ pub fn restart(member: &Member) -> Advice {
 }
 
 /// Advice to run a member whose data is lost with an empty directory, which joins the cluster of the members that
-/// answer.
+/// answer. If these still wait for the founding, there is nothing to join, and the member is formatted like them.
 pub fn replace(member: &Member, all: &[Member]) -> Advice {
-    let join = format!("--join {} --replace", running(member, all));
-    let text = format!("if its data is lost, let an empty directory take its place{}", member.on_machine());
+    let is_new = statuses(all).next().is_some() && statuses(all).all(|status| status.cluster.is_none());
+    let (text, join) = match is_new {
+        true => ("if it has never run, format it for the new cluster", "--init".to_owned()),
+        false => (
+            "if its data is lost, let an empty directory take its place",
+            format!("--join {} --replace", running(member, all)),
+        ),
+    };
+    let text = format!("{text}{}", member.on_machine());
     match (&member.start, member.node) {
         (Some(start), _) if start.launch.start.contains(" serve ") => {
             Advice { text, commands: vec![format!("{} {join}", start.launch.start)] }

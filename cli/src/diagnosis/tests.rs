@@ -143,6 +143,15 @@ fn a_member_that_is_down_is_started_as_it_was() {
 }
 
 #[test]
+fn a_member_that_the_founding_waits_for_is_formatted_and_does_not_join() {
+    let founding = |report: &mut Report| (report.status.reachable, report.status.cluster) = (vec![NodeId(0)], None);
+    let mut members = [member(0, founding), silent(1)];
+    members[1].start = None;
+    let said = diagnose(&members).iter().find(|finding| finding.member == Some(1)).unwrap().advice();
+    assert!(said.contains("--data DIRECTORY --init`") && !said.contains("--join"), "{said}");
+}
+
+#[test]
 fn a_new_cluster_at_the_address_of_a_member_is_to_be_replaced_by_that_member() {
     let alone = |report: &mut Report| report.status.cluster = Some(ClusterId(8));
     // The other members know the member that was at this address before.
