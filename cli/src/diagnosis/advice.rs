@@ -51,17 +51,18 @@ pub fn restart(member: &Member) -> Advice {
 }
 
 /// Advice to run a member whose data is lost with an empty directory, which joins the cluster of the members that
-/// answer. If these still wait for the founding, there is nothing to join, and the member is formatted like them.
+/// answer. If these still wait for the founding, there is nothing to join.
 pub fn replace(member: &Member, all: &[Member]) -> Advice {
-    let is_new = statuses(all).next().is_some() && statuses(all).all(|status| status.cluster.is_none());
-    let (text, join) = match is_new {
-        true => ("if it has never run, format it for the new cluster", "--init".to_owned()),
-        false => (
-            "if its data is lost, let an empty directory take its place",
-            format!("--join {} --replace", running(member, all)),
-        ),
-    };
-    let text = format!("{text}{}", member.on_machine());
+    let id = member.node.map_or("ID".to_owned(), |node| node.0.to_string());
+    if statuses(all).next().is_some() && statuses(all).all(|status| status.cluster.is_none()) {
+        return format!(
+            "if it has never run, first prepare its directory like the others: `ios init --id {id} --config FILE \
+             --data DIRECTORY`, or `ios restore` if they begin with a backup"
+        )
+        .into();
+    }
+    let join = format!("--join {} --replace", running(member, all));
+    let text = format!("if its data is lost, let an empty directory take its place{}", member.on_machine());
     match (&member.start, member.node) {
         (Some(start), _) if start.launch.start.contains(" serve ") => {
             Advice { text, commands: vec![format!("{} {join}", start.launch.start)] }
@@ -76,10 +77,7 @@ pub fn replace(member: &Member, all: &[Member]) -> Advice {
             let text = format!("{text}; stop it later, run `{own}`, and start the service again");
             Advice { text, commands: vec![command] }
         }
-        (_, node) => {
-            let id = node.map_or("ID".to_owned(), |node| node.0.to_string());
-            format!("{text}: `ios serve --id {id} --config FILE --data DIRECTORY {join}`").into()
-        }
+        _ => format!("{text}: `ios serve --id {id} --config FILE --data DIRECTORY {join}`").into(),
     }
 }
 

@@ -148,7 +148,7 @@ fn a_member_that_the_founding_waits_for_is_formatted_and_does_not_join() {
     let mut members = [member(0, founding), silent(1)];
     members[1].start = None;
     let said = diagnose(&members).iter().find(|finding| finding.member == Some(1)).unwrap().advice();
-    assert!(said.contains("--data DIRECTORY --init`") && !said.contains("--join"), "{said}");
+    assert!(said.contains("`ios init --id 1 ") && !said.contains("--join"), "{said}");
 }
 
 #[test]

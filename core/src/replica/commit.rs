@@ -14,7 +14,7 @@
 //! is committed. If a leader receives a committed batch that differs from its own proposal, or where it has proposed
 //! nothing, a later view has overtaken it, and it stops leading first (H1). If the batch equals its own proposal, its
 //! commit index stays correct no matter which view chose it: every replica that accepted in this leader's view at that
-//! index accepted that batch.
+//! index accepted that batch. Index exclusivity needs more: see [`super::proposing`].
 
 use super::{Replica, Role, log::Log, turn::Turn};
 use crate::{

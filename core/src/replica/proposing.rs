@@ -9,8 +9,8 @@
 //! of no-ops there, as ordinary proposals that obey the window (H9).
 //!
 //! That is enough only if the earlier leader has moved its window by commits of its own view, because the phase 1
-//! quorum has seen those. So a leader that fetches an entry above its recovered range steps down: a later view may have
-//! committed it, even if it is the same no-op.
+//! quorum has seen those. So a leader that learns of a commit above its recovered range by a fetch steps down: a later
+//! view may have committed that entry, even if it is the same no-op.
 
 use super::{
     Replica, Role,
@@ -150,7 +150,8 @@ impl Replica {
 
     /// Whether a fetched entry at `index` could move this leader's window beyond the no-ops of a later view.
     pub(super) fn may_outrun(&self, leader: &Leader, index: Index) -> bool {
-        self.configuration.index_exclusivity() && index > leader.recovered.max(self.log.commit_index())
+        let is_news = || index > self.log.commit_index() && !self.log.at(index).committed;
+        self.configuration.index_exclusivity() && index > leader.recovered && is_news()
     }
 
     // ---- Opening the window.

@@ -58,9 +58,12 @@ impl World {
             let Status { commit_index, applied, sessions, unknown, log_incomplete, .. } = node.status();
             let common = *first.get_or_insert(commit_index);
             // A repair may need new entries. A leader proposes them only for a member that it hears and that votes.
-            let why = if hears_leader && log_incomplete && node.votes() {
+            let is_cut_off = self.resolve(Target::Leader, None).is_some_and(|leader| {
+                self.network.is_blocked(leader.0, id.0) || self.network.is_blocked(id.0, leader.0)
+            });
+            let why = if !is_cut_off && log_incomplete && node.votes() {
                 "has an incomplete log".to_string()
-            } else if hears_leader && unknown > 0 {
+            } else if !is_cut_off && unknown > 0 {
                 format!("has {unknown} unreadable records")
             } else if applied < commit_index {
                 format!("has executed up to {applied} of {commit_index}")
