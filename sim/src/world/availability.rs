@@ -227,7 +227,8 @@ impl World {
     /// leaves room for members that wait longer. If a phase 1 quorum is smaller than a majority, it may elect a member
     /// that lacks entries, and another one after that. A lease that was granted to the last leader, or that a restarted
     /// member may have granted, delays the first attempt. And if a new leader's first proposals are lost, it repeats
-    /// them a few at a time: for a window of 512, that takes longer than four attempts.
+    /// them a few at a time: for a window of 512, that takes longer than four attempts. Late copies of its heartbeats
+    /// make a dead leader seem alive.
     fn election_bound(&self) -> Span {
         let configuration = self.latest_configuration();
         let lease = configuration.lease().map_or(Span::ZERO, |lease| lease.duration);
@@ -236,7 +237,9 @@ impl World {
         let repeats = options.heartbeat.times(2).times(configuration.window() / arriving);
         let majority = configuration.members().len() / 2 + 1;
         let larger = configuration.quorums().smallest_phase2_quorum().saturating_sub(majority);
-        options.election_timeout.times((4 + larger as u64) * 2) + lease + repeats
+        let network = &self.scenario.network;
+        let echoes = if network.late > 0 { network.late_by.1 } else { Span::ZERO };
+        options.election_timeout.times((4 + larger as u64) * 2) + lease + repeats + echoes
     }
 
     /// How long a request may wait. The longest way is that of a quorum read at a follower: it waits for the end of a
