@@ -128,7 +128,7 @@ mod tests {
         let exit = |why| Failure::not_done(&why).exit;
         assert_eq!(exit(WhyNotDone::Deadline { last: None }), Exit::Unreachable);
         assert_eq!(exit(WhyNotDone::Deadline { last: Some(Refusal::NotReady) }), Exit::Unreachable);
-        assert_eq!(exit(WhyNotDone::Deadline { last: Some(Refusal::Overloaded) }), Exit::NotDone);
+        assert_eq!(exit(WhyNotDone::Deadline { last: Some(Refusal::OVERLOADED) }), Exit::NotDone);
         assert_eq!(exit(WhyNotDone::Refused(Refusal::TooLarge { limit: 1, actual: 2 })), Exit::NotDone);
     }
 

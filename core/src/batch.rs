@@ -20,6 +20,7 @@ use crate::{
     configuration::Change,
     ids::{Digest, Epoch, Index, NodeId, Sequence, SessionId, View},
     level,
+    message::RequestKey,
     time::Time,
 };
 use alloc::{sync::Arc, vec::Vec};
@@ -109,6 +110,10 @@ const HEAD: usize = SINCE + 8;
 /// Bytes of an encoded request without its payload.
 pub const REQUEST_OVERHEAD: usize = 1 + 12 + 8 + 8 + 4;
 
+/// A payload of at least this many bytes is *large*: it is not repeated on a timer, but asked about first. For a
+/// smaller one, the question would cost as much as the copy.
+pub const LARGE: usize = 1 << 10;
+
 impl Command {
     /// Encoded size in bytes.
     pub fn size(&self) -> usize {
@@ -121,6 +126,14 @@ impl Command {
 }
 
 impl<P> Command<P> {
+    /// The session and sequence number, if the command is a request to the service.
+    pub fn write(&self) -> Option<RequestKey> {
+        match self {
+            Command::Request { session, sequence, .. } => Some(RequestKey::Write(*session, *sequence)),
+            Command::Register | Command::KeepAlive { .. } | Command::Close { .. } => None,
+        }
+    }
+
     /// The payload, if the command is a request to the service.
     pub fn payload(self) -> Option<P> {
         match self {
@@ -192,6 +205,12 @@ impl Batch {
     /// The encoded batch.
     pub fn bytes(&self) -> &Bytes {
         &self.0.bytes
+    }
+
+    /// Whether it has at least [`LARGE`] bytes.
+    #[inline]
+    pub fn is_large(&self) -> bool {
+        self.bytes().len() >= LARGE
     }
 
     pub fn is_noop(&self) -> bool {
@@ -344,21 +363,6 @@ impl BatchBuilder {
             }
         }
         self.count += 1;
-    }
-
-    /// Removes the commands for whose positions `keep` returns false.
-    pub fn retain(&mut self, mut keep: impl FnMut(usize) -> bool) {
-        let before = core::mem::take(&mut self.bytes);
-        let mut rest = Reader { bytes: &before, at: HEAD };
-        self.bytes.extend_from_slice(&before[..HEAD]);
-        for position in 0..core::mem::take(&mut self.count) {
-            let from = rest.at;
-            rest.command().expect("it was encoded here");
-            if keep(position as usize) {
-                self.bytes.extend_from_slice(&before[from..rest.at]);
-                self.count += 1;
-            }
-        }
     }
 
     /// Returns the batch with log time `stamp`, in a buffer of its exact size, and starts an empty one.
@@ -550,25 +554,6 @@ mod tests {
         let before = Batch::decode(Bytes::from(bytes)).unwrap();
         assert_eq!(before.stamp(), Some(Stamp::of_nobody(STAMP.time)));
         assert_eq!(before.commands().map(owned).collect::<Vec<_>>(), commands());
-    }
-
-    #[test]
-    fn a_builder_forgets_commands_wherever_they_stand() {
-        for kept in 0..16usize {
-            let mut builder = BatchBuilder::default();
-            commands().iter().for_each(|command| builder.push(command));
-            builder.retain(|position| kept & (1 << position) != 0);
-            let left: Vec<Command> = commands()
-                .into_iter()
-                .enumerate()
-                .filter(|(at, _)| kept & (1 << at) != 0)
-                .map(|(_, left)| left)
-                .collect();
-            let size: usize = left.iter().map(Command::size).sum();
-            assert_eq!((builder.len(), builder.size()), (left.len(), size));
-            let batch = Batch::decode(builder.finish(STAMP).bytes().clone()).unwrap();
-            assert_eq!(batch.commands().map(owned).collect::<Vec<_>>(), left);
-        }
     }
 
     #[test]

@@ -86,6 +86,7 @@ pub mod quorum;
 pub mod ram_disk;
 pub mod recover;
 pub mod replica;
+pub mod send_window;
 pub mod service;
 pub mod spelling;
 mod text;

@@ -203,7 +203,7 @@ impl<S: Service> Recovery<S> {
             Some((_, batch)) => batch.clone(),
             None => {
                 let quorums = history.ahead(machine.applied()).configuration.quorums();
-                let batch = decide(index, quorums, self.known, &self.voters).batch()?.clone();
+                let batch = decide(index, quorums, self.known, &self.voters, None).batch()?.clone();
                 let is_certain = || holds(&self.voters, index, batch.digest()) && !is_overtaken(&self.voters, index);
                 if !self.given_up.is_empty() && !is_certain() {
                     return None;

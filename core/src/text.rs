@@ -9,8 +9,8 @@ use crate::{
     interface::{DiskAction, DiskResult, FileId, Ignored, Input, Learned, Note, Output, StepDown},
     journal::{Extent, Fact, SnapshotSeal, extents},
     message::{
-        ClientRequest, ClientResponse, DurableSnapshot, ForwardOutcome, Hello, PeerMessage, Promise, PromiseEntry,
-        RequestKey, Standing, Unknown,
+        AcceptDigest, ClientRequest, ClientResponse, DurableSnapshot, ForwardOutcome, Hello, PeerMessage, Promise,
+        PromiseEntry, RequestKey, Standing, Unknown,
     },
 };
 use core::fmt::{Debug, Display, Formatter, Result};
@@ -77,6 +77,7 @@ impl Display for Note {
                 write!(f, "QuorumReadConfirmed {high} commit={commit_index}")
             }
             Note::Repaired { index } => write!(f, "Repaired {index}"),
+            Note::Shed => f.write_str("Shed"),
             Note::Whole => f.write_str("Whole"),
             Note::DiskFull { file } => write!(f, "DiskFull {file}"),
             Note::Fetching { from, to } => write!(f, "Fetching {from}..={to}"),
@@ -138,25 +139,18 @@ impl<P: Display> Display for PeerMessage<P> {
             PeerMessage::Entries { nonce: (incarnation, counter), leading, entries } => {
                 write!(f, "Entries nonce={incarnation}/{counter}")?;
                 leading.iter().try_for_each(|at| write!(f, " leading={} commit={}", at.0, at.1))?;
-                list(f, entries.iter().map(|(index, batch)| Committed(*index, batch)))
+                indexed(f, entries)
             }
             PeerMessage::Delegate { view, index, batch, commit_index } => {
                 write!(f, "Delegate {view} {index} {batch} commit={commit_index}")
             }
             PeerMessage::Transfer { view } => write!(f, "Transfer {view}"),
             PeerMessage::Released { view } => write!(f, "Released {view}"),
-            PeerMessage::Forward { nonce: (incarnation, counter), batch } => {
-                write!(f, "Forward nonce={incarnation}/{counter} {batch}")
+            PeerMessage::Forward { nonce, batch, terms } => {
+                write!(f, "Forward {} {batch}", Nonce(nonce))?;
+                flag(f, "urgent", terms.is_urgent)
             }
-            PeerMessage::Forwarded { nonce: (incarnation, counter), outcome } => {
-                write!(f, "Forwarded nonce={incarnation}/{counter} ")?;
-                match outcome {
-                    ForwardOutcome::Placed { index, digest, at, first, count } => {
-                        write!(f, "{first}+{count} at {index}/{at} {digest}")
-                    }
-                    ForwardOutcome::Refused { count } => write!(f, "0+{count} refused"),
-                }
-            }
+            PeerMessage::Forwarded { nonce, outcome } => write!(f, "Forwarded {} {outcome}", Nonce(nonce)),
             PeerMessage::HighWaterAsk { nonce } => write!(f, "HighWaterAsk {}", Nonce(nonce)),
             PeerMessage::HighWater { nonce: (incarnation, counter), high, commit_index, view } => {
                 write!(f, "HighWater {high} nonce={incarnation}/{counter} commit={commit_index} promised={view}")
@@ -175,6 +169,32 @@ impl<P: Display> Display for PeerMessage<P> {
             PeerMessage::Diverged { index, state_hash } => write!(f, "Diverged {index} state={state_hash:016x}"),
             PeerMessage::Launched(launch) => write!(f, "Launched machine={}", launch.machine),
             PeerMessage::Standing(standing) => Display::fmt(standing, f),
+            PeerMessage::AcceptDigest(accept) => Display::fmt(accept, f),
+            PeerMessage::Missing { view, index, attempt } => write!(f, "Missing {view} {index} attempt={attempt}"),
+            PeerMessage::BatchesAsk { view, wanted } => write!(f, "BatchesAsk {view}").and(indexed(f, wanted)),
+            PeerMessage::Batches { batches } => f.write_str("Batches").and(indexed(f, batches)),
+            PeerMessage::Probe(probe) => write!(f, "Probe sent={} chosen={}", probe.sent, probe.chosen),
+            PeerMessage::ProbeAck(probe) => write!(f, "ProbeAck sent={} chosen={}", probe.sent, probe.chosen),
+        }
+    }
+}
+
+impl Display for AcceptDigest {
+    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
+        let AcceptDigest { view, index, digest, commit_index, attempt } = self;
+        write!(f, "AcceptDigest {view} {index} {digest} commit={commit_index} attempt={attempt}")
+    }
+}
+
+impl Display for ForwardOutcome {
+    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
+        match self {
+            ForwardOutcome::Placed { index, digest, at, first, count } => {
+                write!(f, "{first}+{count} at {index}/{at} {digest}")
+            }
+            ForwardOutcome::Refused { first, count } => write!(f, "{first}+{count} refused"),
+            ForwardOutcome::Overloaded { first, count, .. } => write!(f, "{first}+{count} overloaded"),
+            ForwardOutcome::Received => f.write_str("received"),
         }
     }
 }
@@ -202,13 +222,17 @@ impl Display for Nonce<'_> {
     }
 }
 
-/// One entry of an `Entries` message.
-struct Committed<'a, P>(Index, &'a P);
+/// An index with its batch.
+struct Indexed<'a, P>(Index, &'a P);
 
-impl<P: Display> Display for Committed<'_, P> {
+impl<P: Display> Display for Indexed<'_, P> {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         write!(f, "{}: {}", self.0, self.1)
     }
+}
+
+fn indexed(f: &mut Formatter<'_>, items: &[(Index, impl Display)]) -> Result {
+    list(f, items.iter().map(|(index, item)| Indexed(*index, item)))
 }
 
 fn list(f: &mut Formatter<'_>, items: impl Iterator<Item = impl Display>) -> Result {
@@ -245,6 +269,11 @@ impl<P: Display> Display for PromiseEntry<P> {
             Some((view, batch)) => write!(f, " {view} {batch}")?,
             None => {}
         }
+        match self.omitted {
+            Some((_, digest)) if self.committed => write!(f, " committed {digest} omitted")?,
+            Some((view, digest)) => write!(f, " {view} {digest} omitted")?,
+            None => {}
+        }
         if let Some(Unknown { view, digest, committed }) = self.unknown {
             write!(f, " unknown {view} {digest}")?;
             flag(f, "committed", committed)?;
@@ -267,7 +296,7 @@ impl<P: AsRef<[u8]>> Display for ClientRequest<P> {
         match self {
             ClientRequest::Hello { tag } => write!(f, "Hello tag={tag}"),
             ClientRequest::Register { tag } => write!(f, "Register tag={tag}"),
-            ClientRequest::Write { session, sequence, acked, payload } => {
+            ClientRequest::Write { session, sequence, acked, payload, .. } => {
                 let bytes = payload.as_ref().len();
                 write!(f, "Write session={session} sequence={sequence} acked={acked} bytes={bytes}")
             }
@@ -291,6 +320,7 @@ impl<P: AsRef<[u8]>> Display for ClientRequest<P> {
             ClientRequest::Change { tag, epoch, .. } => write!(f, "Change tag={tag} epoch={epoch}"),
             ClientRequest::Voters { tag } => write!(f, "Voters tag={tag}"),
             ClientRequest::ChangeVoters { tag, epoch, .. } => write!(f, "ChangeVoters tag={tag} epoch={epoch}"),
+            ClientRequest::Inquire { request } => write!(f, "Inquire {request}"),
             ClientRequest::Roster { tag } => write!(f, "Roster tag={tag}"),
             ClientRequest::ChangeMembers { tag, change, force } => {
                 write!(f, "ChangeMembers tag={tag} epoch={} members={:?}", change.epoch, change.draft.members)?;
@@ -323,6 +353,10 @@ impl<P: AsRef<[u8]>> Display for ClientResponse<P> {
             ClientResponse::Written { session, sequence, revision, payload } => {
                 let bytes = payload.as_ref().len();
                 write!(f, "Written session={session} sequence={sequence} revision={revision} bytes={bytes}")
+            }
+            ClientResponse::Progress { request, is_pending } => {
+                write!(f, "Progress {request}")?;
+                flag(f, "pending", *is_pending)
             }
             ClientResponse::Done { tag } => write!(f, "Done tag={tag}"),
             ClientResponse::Configuration { tag, configuration } => {
@@ -433,6 +467,7 @@ impl Display for Input {
             Input::Disk { op, result: DiskResult::Read(bytes) } => write!(f, "{op} read bytes={}", bytes.len()),
             Input::Wake => f.write_str("wake"),
             Input::Shutdown => f.write_str("shutdown"),
+            Input::Transferring { peer } => write!(f, "transferring {peer}"),
             Input::DiskBlocked { blocked } => {
                 write!(f, "the disk takes {}", if *blocked { "no writes" } else { "writes again" })
             }

@@ -39,6 +39,8 @@ impl Time {
 
 impl Span {
     pub const ZERO: Span = Span(0);
+    /// Longer than any run: the timeout of a request without one.
+    pub const FOREVER: Span = Span(u64::MAX);
 
     pub const fn nanos(nanos: u64) -> Span {
         Span(nanos)

@@ -1,4 +1,4 @@
-//! A forwarded write whose message arrives twice: one copy is refused at execution, the other is executed later.
+//! A forwarded write whose message arrives twice: its refusal is final, because the leader takes no second copy.
 
 use bytes::Bytes;
 use ios_core::{
@@ -11,7 +11,7 @@ use ios_core::{
     options::{Options, Participant},
     ram_disk::RamDisk,
     service::{Access, Applied, Captured, Objection, Service, session::BATCH_REPLY_BYTES_MAX},
-    time::Time,
+    time::{Span, Time},
 };
 
 /// Answers `long` with more than the replies of one batch may have.
@@ -62,15 +62,15 @@ fn open(members: &[NodeId]) -> (Vec<Node<Long>>, Vec<RamDisk>) {
 }
 
 #[test]
-fn a_copy_that_was_not_executed_leaves_the_outcome_unknown() {
+fn a_second_copy_of_a_refused_write_is_not_executed() {
     let members: Vec<NodeId> = (0..3).map(NodeId).collect();
     let (mut nodes, mut disks) = open(&members);
     let client = |request| Input::Client { connection: ConnectionId(1), request };
     let link = |n: usize| members.iter().map(move |peer| (n, Input::Link { peer: *peer, up: true }));
     let mut inputs: Vec<(usize, Input)> = (0..3).flat_map(link).collect();
     let (mut now, mut out, mut follower, mut copy) = (Time::ZERO, Vec::new(), None, None);
-    let (mut refused, mut executed) = (None, false);
-    while !executed {
+    let (mut refused, mut is_delivered) = (None, false);
+    while now < Time::ZERO + Span::secs(10) {
         let due = |n: &usize| nodes[*n].deadline().filter(|(time, _)| inputs.is_empty() || *time <= now);
         if let Some(n) = (0..3).filter(|n| due(n).is_some()).min_by_key(|n| due(n)) {
             now = now.max(due(&n).unwrap().0);
@@ -96,15 +96,25 @@ fn a_copy_that_was_not_executed_leaves_the_outcome_unknown() {
                         inputs.push((n, Input::Disk { op, result: disks[n].perform(&action) }));
                     }
                     Output::Note(Note::WindowOpened { .. }) => follower = Some((n + 1) % 3),
-                    Output::Note(Note::Executed { sequence: Sequence(2), .. }) => executed = true,
+                    Output::Note(Note::Executed { sequence: Sequence(2), .. }) => panic!("it was refused"),
                     Output::Reply { response: ClientResponse::Registered { session, .. }, .. } => {
                         for (sequence, text) in [(1, "long"), (2, "short")] {
                             let (sequence, acked, payload) = (Sequence(sequence), Sequence(0), Bytes::from(text));
-                            inputs.push((n, client(ClientRequest::Write { session, sequence, acked, payload })));
+                            inputs.push((
+                                n,
+                                client(ClientRequest::Write {
+                                    session,
+                                    sequence,
+                                    acked,
+                                    timeout: Span::FOREVER,
+                                    payload,
+                                }),
+                            ));
                         }
                     }
                     Output::Reply { response: ClientResponse::Refused { refusal, .. }, .. } => {
                         refused = Some(refusal);
+                        is_delivered = copy.is_some();
                         inputs.extend(copy.take());
                     }
                     _ => {}
@@ -115,5 +125,5 @@ fn a_copy_that_was_not_executed_leaves_the_outcome_unknown() {
             inputs.push((n, client(ClientRequest::Register { tag: 1 })));
         }
     }
-    assert_eq!(refused, Some(Refusal::Deposed { leader: None }), "the write was executed after all");
+    assert_eq!((refused, is_delivered), (Some(Refusal::OVERLOADED), true));
 }

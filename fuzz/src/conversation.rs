@@ -26,6 +26,7 @@ use ios_core::{
     message::{ClientRequest, ClientResponse, PeerMessage},
     options::Seal,
     service::store::{Keys, Operation, Watch, request},
+    time::Span,
     wire::{Encoder, Framed, decode_frame},
 };
 use std::{mem, sync::OnceLock};
@@ -144,7 +145,7 @@ impl Scene {
     fn write(&mut self, sequence: u64, key: &[u8]) {
         let payload = request::encode(&[Operation::put(key, b"1")]).expect("a small request");
         let (session, sequence, acked) = (self.session, Sequence(sequence), Sequence(0));
-        self.ask(ClientRequest::Write { session, sequence, acked, payload });
+        self.ask(ClientRequest::Write { session, sequence, acked, timeout: Span::FOREVER, payload });
     }
 
     /// Delivers messages until there are no more.
@@ -236,7 +237,7 @@ fn asking() -> Vec<u8> {
     let requests = [
         ClientRequest::Hello { tag: 1 },
         ClientRequest::Register { tag: 2 },
-        ClientRequest::Write { session, sequence, acked, payload: payload.clone() },
+        ClientRequest::Write { session, sequence, acked, timeout: Span::FOREVER, payload: payload.clone() },
         ClientRequest::Read { tag: 3, payload: payload.clone() },
         ClientRequest::ParticipantRead { tag: 8, payload: payload.clone() },
         ClientRequest::StaleRead { tag: 9, payload },

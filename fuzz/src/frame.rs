@@ -107,7 +107,7 @@ pub fn peer_samples() -> Vec<(&'static str, Vec<u8>)> {
     let unknown = Unknown { view: VIEW, digest: batch().digest(), committed: false };
     let entry = |index, accepted, unknown| {
         let committed = index == 2;
-        PromiseEntry { index: Index(index), accepted, committed, unknown, certain: true }
+        PromiseEntry { index: Index(index), accepted, omitted: None, committed, unknown, certain: true }
     };
     let promise = Promise {
         view: VIEW,
@@ -144,8 +144,13 @@ pub fn peer_samples() -> Vec<(&'static str, Vec<u8>)> {
 /// Frames from clients and frames for clients.
 pub fn client_samples() -> Vec<(&'static str, Vec<u8>)> {
     let (tag, payload) = (3, Bytes::from_static(b"get A"));
-    let write =
-        ClientRequest::Write { session: SESSION, sequence: Sequence(1), acked: Sequence(0), payload: payload.clone() };
+    let write = ClientRequest::Write {
+        session: SESSION,
+        sequence: Sequence(1),
+        acked: Sequence(0),
+        timeout: Span::FOREVER,
+        payload: payload.clone(),
+    };
     let read = ClientRequest::Read { tag, payload: payload.clone() };
     let refusal = Refusal::Invalid("no such verb".to_string());
     let status = Status {

@@ -14,7 +14,7 @@ use ios_core::{
     message::ClientRequest,
     options::Seal,
     service::store::{Operation, request},
-    time::Time,
+    time::{Span, Time},
 };
 
 /// Tests a directory as given, and again with all checksums repaired. A node must open it or give a reason. The
@@ -272,7 +272,13 @@ fn snapshotted(fresh: Directory) -> Directory {
     let put = |sequence: u64| {
         let (key, value) = (sequence.to_le_bytes(), [b'v'; 40]);
         let payload = request::encode(&[Operation::put(&key, &value)]).expect("a small request");
-        ClientRequest::Write { session, sequence: Sequence(sequence), acked: Sequence(0), payload }
+        ClientRequest::Write {
+            session,
+            sequence: Sequence(sequence),
+            acked: Sequence(0),
+            timeout: Span::FOREVER,
+            payload,
+        }
     };
     let requests = [ClientRequest::Register { tag: 1 }].into_iter().chain((1..=20).map(put));
     for request in requests {

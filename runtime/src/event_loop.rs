@@ -378,7 +378,7 @@ impl<S: Service> EventLoop<S> {
             match output {
                 Output::Send { to, message } => {
                     if let Ok(chunks) = encoder.encode(&message).inspect_err(&mut log_error) {
-                        self.peers.send(to, chunks);
+                        self.peers.send(now, to, chunks, message.is_bulk());
                     }
                 }
                 Output::Reply { connection, response } if connection.is_local() => {

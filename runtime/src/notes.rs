@@ -98,6 +98,7 @@ kinds! {
     ForwardPlaced "forward_placed",
     Widened "widened",
     Reassigned "reassigned",
+    Shed "shed",
     SnapshotBegun "snapshot_begun",
     SnapshotTaken "snapshot_taken",
     SnapshotLost "snapshot_lost",

@@ -252,7 +252,8 @@ fn open<S: Service + Send>(
     if forgetful {
         directory.mark_forgetful().map_err(ServerError::Directory)?;
     }
-    let mut peers = Peers::new(config.node, &config.peers, ports.peers.open(UNENCRYPTED)?, &waker, clock.now());
+    let mut peers =
+        Peers::new(config.node, &config.peers, &config.options, ports.peers.open(UNENCRYPTED)?, &waker, clock.now());
     let mut clients = Clients::new(ports.clients.open(UNENCRYPTED)?, limits);
     register(&poll, peers.listener(), Source::PeerListener)?;
     register(&poll, clients.listener(), Source::ClientListener)?;

@@ -43,19 +43,21 @@ kinds! {
     PeerMessage {
         Hello Refused PreVote PreVoteReply Prepare Promise Reject Accept Accepted Chosen Heartbeat HeartbeatAck Fetch
         Entries Delegate Forward Forwarded HighWaterAsk HighWater Transfer SnapshotAsk SnapshotOffer SnapshotAck
-        SnapshotChunk Diverged Released ReadIndexAsk ReadIndex Launched Standing
+        SnapshotChunk Diverged Released ReadIndexAsk ReadIndex Launched Standing AcceptDigest Missing BatchesAsk Batches
+        Probe ProbeAck
     };
-    ForwardOutcome { Placed Refused };
+    ForwardOutcome { Placed Refused Overloaded Received };
     // Members of simulated clusters have the same configuration and compatible programs, and an empty disk starts only
     // where it may join. One that joins before the others miss its predecessor is `Taken`, which is rare.
     LinkRefusal { Incarnation } never { Version Genesis Cluster Stranger Disk Taken };
     ClientRequest {
         Hello Register Write KeepAlive Close Read Status Members ParticipantRead StaleRead Suggest Transfer Report Watch
         WatchCredit Unwatch Snapshot SnapshotBlock Configuration Change Voters ChangeVoters Roster ChangeMembers
+        Inquire
     };
     ClientResponse {
         Welcome Registered Written Done Read Refused Status Members Report Events Snapshot SnapshotBlock Configuration
-        Voters Roster
+        Voters Roster Progress
     };
     Refusal {
         NotLeader NotReady Overloaded Invalid TooLarge Deposed Expired Stale NotServed NoTransfer NoStorage Compacted

@@ -11,7 +11,11 @@ use ios_core::{
     message::{ClientRequest, ClientResponse, PeerMessage, RequestKey},
     options::{Options, Persistence},
     ram_disk::RamDisk,
-    replica::{Replica, request_queue::Waiter, turn::Turn},
+    replica::{
+        Replica,
+        admission::{Request, Waiter},
+        turn::Turn,
+    },
     service::store::{self, Store},
     time::{Span, Time},
 };
@@ -108,7 +112,7 @@ impl ReplicaCluster {
         }
         while !self.members.iter().any(|member| member.replica.role_name() == "leader") {
             self.exchange();
-            self.now = self.members.iter().map(|member| member.replica.deadline(None)).min().expect("three");
+            self.now = self.members.iter().map(|member| member.replica.deadline(self.now, None)).min().expect("three");
             for member in &mut self.members {
                 member.turn(self.now, Replica::wake);
             }
@@ -158,9 +162,10 @@ impl ReplicaCluster {
                     let (sequence, acked) = (Sequence(sequence), Sequence(0));
                     let command = Command::Request { session, sequence, acked, payload: payload.clone() };
                     let waiter = Waiter::Client { connection: CONNECTION, request, at: now };
-                    member.turn(now, |replica, turn| replica.submit(turn, waiter, &command));
+                    let request = Request { waiter, command, deadline: Time::NEVER, is_urgent: false };
+                    member.turn(now, |replica, turn| replica.submit(turn, request));
                 }
-                member.turn(now, |replica, turn| replica.end_turn(turn, None));
+                member.turn(now, |replica, turn| replica.end_turn(turn, None, &|_, _| false));
             }
             self.exchange();
         }
@@ -278,7 +283,13 @@ impl NodeCluster {
                     let key = (sequence % 10_000).to_le_bytes();
                     let put = store::Operation::put(&key, &value);
                     let payload = store::request::encode(&[put]).expect("within the limits");
-                    let request = ClientRequest::Write { session, sequence: Sequence(sequence), acked, payload };
+                    let request = ClientRequest::Write {
+                        session,
+                        sequence: Sequence(sequence),
+                        acked,
+                        timeout: Span::FOREVER,
+                        payload,
+                    };
                     self.feed(self.leader, Input::Client { connection: CONNECTION, request });
                 }
                 self.feed(self.leader, Input::Wake);

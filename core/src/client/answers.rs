@@ -2,9 +2,9 @@
 //! outcome.
 
 use super::{
-    Client, ClientNote, ClientOutput, EndpointId, IgnoredAnswer, Outcome, Turn, WhyNotDone, WhyUnknown,
+    Client, ClientNote, ClientOutput, EndpointId, IgnoredAnswer, Outcome, Turn, WhyNotDone, WhyUnknown, below,
     links::{Learned, State},
-    operations::{Kind, Phase, SessionRequest, Tag},
+    operations::{Inquiry, Kind, Phase, SessionRequest, Tag, Try},
     session::Session,
 };
 use crate::{
@@ -21,6 +21,9 @@ pub(super) type Source = (EndpointId, Tag);
 /// After this many refusals by an overloaded node, other nodes are asked. It may have lost its leadership without
 /// knowing it.
 const OVERLOADED_PATIENCE: u32 = 4;
+
+/// The longest hint of an overloaded node that is followed.
+const HINT_MAX: Span = Span::secs(5);
 
 /// Number of refusals for lack of a leader after which the wait stops doubling, because an election is soon over.
 const ELECTION_STEPS: u32 = 3;
@@ -50,6 +53,12 @@ impl Client {
             turn.ignore(IgnoredAnswer::NotConnected);
         } else {
             self.lose_link(turn, endpoint);
+        }
+    }
+
+    pub(super) fn receiving(&mut self, turn: &mut Turn, endpoint: EndpointId) {
+        if matches!(self.links.state(endpoint), State::Up { .. }) {
+            self.links.hear(endpoint, turn.now);
         }
     }
 
@@ -108,6 +117,9 @@ impl Client {
                 self.introduced(turn, (endpoint, connection), node, cluster, members);
             }
             ClientResponse::Members { tag: ANNOUNCEMENT, members, .. } => self.learn(turn, members),
+            ClientResponse::Progress { request, is_pending } => {
+                self.progressed(turn, (endpoint, connection), request, is_pending);
+            }
             ClientResponse::Welcome { .. }
             | ClientResponse::Status { .. }
             | ClientResponse::Report { .. }
@@ -118,6 +130,21 @@ impl Client {
             | ClientResponse::Roster { .. }
             | ClientResponse::Members { .. } => turn.ignore(IgnoredAnswer::Unasked),
         }
+    }
+
+    /// Handles the answer to an inquiry. A late one has shown that the node is alive, and nothing else.
+    fn progressed(&mut self, turn: &Turn, (endpoint, connection): Source, request: RequestKey, is_pending: bool) {
+        let Some(tag) = self.holder(request) else { return };
+        let Phase::Open(open) = self.operations.get_mut(tag).phase() else { return };
+        if (open.endpoint, open.connection) != (endpoint, connection) || open.inquiry != Inquiry::Sent {
+            return;
+        }
+        let open = match is_pending {
+            true => open.extended(turn.now, self.links.patience(endpoint)),
+            false => Try { inquiry: Inquiry::Denied, ..open },
+        };
+        self.operations.set_phase(tag, Phase::Open(open));
+        self.session.iter_mut().filter(|_| is_pending).for_each(Session::hold_back);
     }
 
     /// Handles a member's answer about itself. Only a member of the client's cluster gets further requests, and only
@@ -190,6 +217,7 @@ impl Client {
     fn done(&mut self, turn: &mut Turn, source: Source, tag: Tag, outcome: Outcome) {
         self.arrived(turn, source, tag);
         self.sign_of_life(tag);
+        self.retry_budget.earn();
         self.complete(turn, tag, outcome);
     }
 
@@ -299,7 +327,10 @@ impl Client {
             }
             _ => (operation.setbacks(), None),
         };
-        let stay = refusal == Refusal::Overloaded && !operation.attempts.is_multiple_of(OVERLOADED_PATIENCE);
+        let hint = if let Refusal::Overloaded { retry_after } = refusal { Some(retry_after) } else { None };
+        // A node that has measured its queue is at work, and another one would only refer the client back to it.
+        let is_measured = hint.is_some_and(|hint| hint > Span::ZERO);
+        let stay = hint.is_some() && !operation.attempts.is_multiple_of(OVERLOADED_PATIENCE) || is_measured;
         operation.refusal = Some(refusal);
         if !stay {
             self.leave(turn, endpoint, leader);
@@ -310,6 +341,20 @@ impl Client {
         operation.hurried = leads_elsewhere && !operation.hurried;
         let wait = if operation.hurried { Span::ZERO } else { self.backoff(doublings) };
         self.operations.set_phase(tag, Phase::Waiting(turn.now + wait));
+        if let Some(hint) = hint.filter(|_| is_measured) {
+            self.push_back(turn, tag, hint.min(HINT_MAX), wait);
+        }
+    }
+
+    /// Delays an operation by the hint of an overloaded node, by up to as much again, and by `backoff`. Ends it if less
+    /// than that would remain for the next attempt.
+    fn push_back(&mut self, turn: &mut Turn, tag: Tag, hint: Span, backoff: Span) {
+        self.session.iter_mut().for_each(Session::hold_back);
+        let wait = hint + Span(below(&mut self.rng, hint.0)) + backoff;
+        self.operations.set_phase(tag, Phase::Waiting(turn.now + wait));
+        if turn.now + wait.times(2) >= self.operations.get_mut(tag).deadline() {
+            self.out_of_time(turn, tag);
+        }
     }
 
     /// Moves further attempts away from `endpoint`, unless they have moved already.
@@ -399,9 +444,30 @@ impl Client {
                 continue;
             }
             match operation.phase() {
-                Phase::Open(open) => self.time_out(turn, tag, open.endpoint),
+                Phase::Open(open) => match open.inquiry {
+                    Inquiry::Due(_) => self.inquire(turn, tag, open),
+                    // The connection is not silent, so the inquiry waits behind other data, or was lost.
+                    Inquiry::Sent => {
+                        let until = turn.now + self.links.patience(open.endpoint);
+                        self.inquire(turn, tag, Try { until, ..open });
+                    }
+                    Inquiry::Denied => self.time_out(turn, tag, open.endpoint),
+                },
+                Phase::Waiting(_) if operation.is_pushed_back() && operation.is_write() => {
+                    self.retry_in_budget(turn, tag)
+                }
                 Phase::Waiting(_) | Phase::Queued | Phase::Ready => self.operations.set_phase(tag, Phase::Ready),
             }
+        }
+    }
+
+    /// Repeats a write that was refused for overload, or lets it wait for the budget.
+    fn retry_in_budget(&mut self, turn: &mut Turn, tag: Tag) {
+        let interval = self.options.backoff_max;
+        if self.retry_budget.spend(turn.now, interval) {
+            self.operations.set_phase(tag, Phase::Ready);
+        } else {
+            self.push_back(turn, tag, Span(interval.0.div_ceil(2)), Span::ZERO);
         }
     }
 

@@ -72,6 +72,8 @@ pub enum ClientInput {
     Disconnected { endpoint: EndpointId },
     /// An answer arrived on the current connection. Answers left on an earlier connection must be discarded.
     Received { endpoint: EndpointId, response: ClientResponse },
+    /// Bytes of an answer that is not complete have arrived on the current connection, so the node is not silent.
+    Receiving { endpoint: EndpointId },
     /// Watch keys. [`ClientOutput::Events`] follow until [`ClientInput::Unwatch`] or [`ClientOutput::WatchEnded`],
     /// without a gap or repetition when connections and members fail.
     Watch {
@@ -273,8 +275,8 @@ pub enum IgnoredAnswer {
 /// The options of a client. [`ClientOptions::check`] tests them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClientOptions {
-    /// How long an attempt, or connecting, may take before the client tries another endpoint. For an endpoint that does
-    /// not answer in time it grows up to eight times this value.
+    /// How long an attempt, or connecting, may take before the client tries another endpoint, unless the node reports
+    /// progress. For an endpoint that does not answer in time it grows up to eight times this value.
     pub try_timeout: Span,
     /// The wait before the second attempt. It doubles with each further one, more slowly while a leader is being
     /// elected.

@@ -31,6 +31,13 @@
 //! and nothing waits for its answer. However many operations fail, there is one suggestion at a time, and no two within
 //! `backoff_max`.
 //!
+//! # Overload
+//! A timer never repeats a request by itself. After half of its time, the client asks whether the node still works on
+//! it (`Inquire`). The attempt is lost only if the node says no, or if the connection is silent. A write carries its
+//! remaining time, and an overloaded node refuses it with a hint when to come back. The client waits for that long and
+//! a random part more, and retries within a [budget](retry_budget). If too little time would be left by then, the
+//! operation ends at once, so that its deadline does not meet an open attempt.
+//!
 //! A quorum read is attempted as such only once. It needs a phase 1 quorum, which may stay out of reach while the
 //! leader still has its phase 2 quorum. So every further attempt is a leader read, which gives the same guarantee.
 //!
@@ -64,6 +71,7 @@ mod interface;
 mod links;
 mod operations;
 pub mod recipes;
+mod retry_budget;
 mod sending;
 mod session;
 mod sorted;
@@ -90,6 +98,7 @@ use rand_chacha::{
     ChaCha8Rng,
     rand_core::{RngCore, SeedableRng},
 };
+use retry_budget::RetryBudget;
 use session::Session;
 use watches::Watches;
 
@@ -110,6 +119,7 @@ pub struct Client {
     /// Number of consecutive session requests whose attempt was lost. Each one starts anew, so its own count of
     /// attempts does not show that.
     lost_session_requests: u32,
+    retry_budget: RetryBudget,
     stage: Stage,
     /// When an election was last suggested to a node, and on which connection.
     suggested: Option<(Time, Tag)>,
@@ -165,6 +175,7 @@ impl Client {
             session: None,
             session_request: None,
             lost_session_requests: 0,
+            retry_budget: RetryBudget::default(),
             stage: Stage::Open,
             suggested: None,
             last_tag: Tag(0),
@@ -187,6 +198,7 @@ impl Client {
             ClientInput::Watch { watch, payload, from } => self.watch(turn, watch, payload, from),
             ClientInput::Consumed { watch, bytes } => self.consumed(turn, watch, bytes),
             ClientInput::Unwatch { watch } => self.unwatch(turn, watch),
+            ClientInput::Receiving { endpoint } => self.receiving(turn, endpoint),
             ClientInput::Wake => {}
             ClientInput::Close { deadline } => self.close(turn, deadline),
         }
@@ -214,11 +226,10 @@ impl Client {
 
     /// The latest time at which to feed [`ClientInput::Wake`].
     pub fn deadline(&self) -> Option<Time> {
-        let is_quiet = |session: &&Session| session.is_idle() && self.operations.first_queued().is_none();
-        let session = self.session.as_ref().filter(is_quiet).filter(|_| self.stage == Stage::Open);
-        let session = session.map(|session| match self.session_request {
-            None => session.keep_alive_at(self.options.keep_alive_percent),
-            Some(_) => session.doubtful_at(),
+        let session = self.session.as_ref().filter(|_| self.stage == Stage::Open);
+        let session = session.and_then(|session| match self.session_request {
+            None => self.keep_alive_at(session),
+            Some(_) => (session.is_idle() && self.operations.first_queued().is_none()).then(|| session.doubtful_at()),
         });
         let link = self.links.deadline(!self.operations.is_empty() || self.watches.want_link());
         let requests = Time::earlier(self.operations.next_due(), self.watches.deadline());

@@ -4,7 +4,7 @@ use super::{EndpointId, OperationId, sorted::Sorted};
 use crate::{
     ids::Sequence,
     message::{ReadMode, Refusal},
-    time::Time,
+    time::{Span, Time},
 };
 use alloc::{collections::VecDeque, vec::Vec};
 use bytes::Bytes;
@@ -78,8 +78,27 @@ pub(super) struct Try {
     /// Identifies the connection.
     pub connection: Tag,
     pub since: Time,
-    /// When it is given up as lost.
+    /// When it is given up as lost, unless the node still works on it.
     pub until: Time,
+    pub inquiry: Inquiry,
+}
+
+/// The question whether a node still works on an attempt.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Inquiry {
+    /// It is sent at this time.
+    Due(Time),
+    /// It is not answered yet. It travels behind the request, so the request may still be on its way.
+    Sent,
+    /// The node does not know the request as a pending write.
+    Denied,
+}
+
+impl Try {
+    /// The same attempt, for another `timeout`. The inquiry is sent after half of it.
+    pub fn extended(self, now: Time, timeout: Span) -> Self {
+        Self { until: now + timeout, inquiry: Inquiry::Due(now + Span(timeout.0 / 2)), ..self }
+    }
 }
 
 impl Operation {
@@ -103,6 +122,11 @@ impl Operation {
         matches!(self.kind, Kind::Write { lost: true, .. })
     }
 
+    /// Whether the last refusal was for overload.
+    pub fn is_pushed_back(&self) -> bool {
+        matches!(self.refusal, Some(Refusal::Overloaded { .. }))
+    }
+
     pub fn is_open(&self) -> bool {
         matches!(self.phase, Phase::Open(_))
     }
@@ -123,6 +147,7 @@ impl Operation {
         let end = match self.phase {
             Phase::Queued | Phase::Ready => Time::NEVER,
             Phase::Waiting(until) => until,
+            Phase::Open(Try { inquiry: Inquiry::Due(at), .. }) => at,
             Phase::Open(open) => open.until,
         };
         (self.phase, self.deadline.min(end))

@@ -3,11 +3,11 @@
 use super::{
     Client, ClientNote, ClientOutput, Stage, Turn,
     links::State,
-    operations::{Kind, Operation, Phase, SessionRequest, Tag, Try},
+    operations::{Inquiry, Kind, Operation, Phase, SessionRequest, Tag, Try},
     session::Session,
 };
 use crate::{
-    message::{ClientRequest, ReadMode},
+    message::{ClientRequest, ReadMode, RequestKey},
     time::Time,
 };
 
@@ -47,14 +47,18 @@ impl Client {
             let wanted = self.operations.first_queued().is_some() || open && self.stage == Stage::Open;
             return wanted.then_some(SessionRequest::Register);
         };
-        // A write that is about to be sent keeps the session alive too.
-        let is_quiet = session.is_idle() && self.operations.first_queued().is_none();
-        let keep_alive = is_quiet && now >= session.keep_alive_at(self.options.keep_alive_percent);
+        let keep_alive = self.keep_alive_at(session).is_some_and(|at| now >= at);
         match self.stage {
             Stage::Open => keep_alive.then_some(SessionRequest::KeepAlive),
             Stage::Closing(deadline) => (self.outstanding() == 0 && now < deadline).then_some(SessionRequest::Close),
             Stage::Closed => None,
         }
+    }
+
+    /// When to keep the session alive. A write in progress does that too, unless overload holds it back.
+    pub(super) fn keep_alive_at(&self, session: &Session) -> Option<Time> {
+        let is_quiet = session.is_idle() && self.operations.first_queued().is_none();
+        (is_quiet || session.is_held_back()).then(|| session.keep_alive_at(self.options.keep_alive_percent))
     }
 
     /// Disconnects a closing client when nothing is left to do.
@@ -90,7 +94,8 @@ impl Client {
     pub(super) fn send_what_can_go(&mut self, turn: &mut Turn) {
         let Some(connection) = self.links.current_connection() else { return };
         let endpoint = self.links.current();
-        let open = Try { endpoint, connection, since: turn.now, until: turn.now + self.links.patience(endpoint) };
+        let open = Try { endpoint, connection, since: turn.now, until: turn.now, inquiry: Inquiry::Sent };
+        let open = open.extended(turn.now, self.links.patience(endpoint));
         let trusted = self.session.as_ref().is_some_and(|session| !session.is_doubtful(turn.now));
         let mut last = Tag(0);
         while let Some(tag) = self.operations.ready_after(last) {
@@ -128,6 +133,7 @@ impl Client {
         };
         let often = self.options.suggest_election_after > 0
             && failed > 0
+            && !operation.is_pushed_back()
             && failed.is_multiple_of(self.options.suggest_election_after);
         let lately = self.suggested.is_some_and(|(at, _)| turn.now.since(at) < self.options.backoff_max);
         if often && !lately {
@@ -142,7 +148,7 @@ impl Client {
         self.suggest_if_due(turn, tag, &open);
         let session = self.session.as_ref();
         self.operations.change(tag, |operation| {
-            let request = request(tag, operation, session);
+            let request = request(turn.now, tag, operation, session);
             operation.begin_try(open);
             if let (Kind::Read { operation: id, .. } | Kind::Write { operation: id, .. }, 2..) =
                 (&operation.kind, operation.attempts)
@@ -152,6 +158,17 @@ impl Client {
             turn.out.push(ClientOutput::Send { endpoint: open.endpoint, request });
         });
         self.links.ask(open.endpoint, turn.now);
+    }
+
+    /// Asks the node whether it still works on an attempt, instead of sending the request again.
+    pub(super) fn inquire(&mut self, turn: &mut Turn, tag: Tag, open: Try) {
+        let request = match (&self.operations.get_mut(tag).kind, &self.session) {
+            (Kind::Write { sequence: Some(sequence), .. }, Some(session)) => RequestKey::Write(session.id(), *sequence),
+            _ => RequestKey::Tag(tag.0),
+        };
+        turn.out.push(ClientOutput::Send { endpoint: open.endpoint, request: ClientRequest::Inquire { request } });
+        self.links.ask(open.endpoint, turn.now);
+        self.operations.set_phase(tag, Phase::Open(Try { inquiry: Inquiry::Sent, ..open }));
     }
 
     /// Closes connections on which no answer is expected.
@@ -165,7 +182,7 @@ impl Client {
     }
 }
 
-fn request(tag: Tag, operation: &Operation, session: Option<&Session>) -> ClientRequest {
+fn request(now: Time, tag: Tag, operation: &Operation, session: Option<&Session>) -> ClientRequest {
     let tag = tag.0;
     let open = || session.expect("writes and these session requests are sent in an open session");
     match &operation.kind {
@@ -180,7 +197,7 @@ fn request(tag: Tag, operation: &Operation, session: Option<&Session>) -> Client
         Kind::Write { payload, sequence, .. } => {
             let sequence = sequence.expect("a write is sent under a sequence");
             let (session, acked, payload) = (open().id(), open().acked(), payload.clone());
-            ClientRequest::Write { session, sequence, acked, payload }
+            ClientRequest::Write { session, sequence, acked, timeout: operation.deadline().since(now), payload }
         }
         Kind::SessionRequest(SessionRequest::Register) => ClientRequest::Register { tag },
         Kind::SessionRequest(SessionRequest::KeepAlive) => ClientRequest::KeepAlive { tag, session: open().id() },

@@ -19,6 +19,8 @@ pub(super) struct Session {
     ttl: Span,
     /// The cluster has seen the session at this time or later.
     heard: Time,
+    /// Whether a node has refused or queued one of its writes for overload since then.
+    is_held_back: bool,
     acked: Sequence,
     in_flight: VecDeque<Option<Tag>>,
 }
@@ -29,7 +31,7 @@ impl Session {
     pub fn new(id: SessionId, ttl: Span, sent: Time, now: Time) -> Self {
         let ttl = ttl.max(SESSION_TTL_MIN);
         let heard = sent.max(now - Span(ttl.0 / 2));
-        Self { id, ttl, heard, acked: Sequence(0), in_flight: VecDeque::new() }
+        Self { id, ttl, heard, is_held_back: false, acked: Sequence(0), in_flight: VecDeque::new() }
     }
 
     pub fn id(&self) -> SessionId {
@@ -88,6 +90,15 @@ impl Session {
     /// later.
     pub fn sign_of_life(&mut self, sent: Time) {
         self.heard = self.heard.max(sent);
+        self.is_held_back = false;
+    }
+
+    pub fn hold_back(&mut self) {
+        self.is_held_back = true;
+    }
+
+    pub fn is_held_back(&self) -> bool {
+        self.is_held_back
     }
 
     pub fn keep_alive_at(&self, percent: u8) -> Time {

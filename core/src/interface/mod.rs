@@ -55,6 +55,9 @@ pub enum Input {
         /// Whether the disk refuses writes.
         blocked: bool,
     },
+    /// Bulk data moves on the link to a peer, and more is under way. The driver's [`Outbox`](crate::wire::Outbox) says
+    /// when.
+    Transferring { peer: NodeId },
 }
 
 /// An action that the node asks its driver to perform.

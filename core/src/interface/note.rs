@@ -224,6 +224,8 @@ pub enum Note {
         /// Time from then until the batch was committed and executed, or the reads were confirmed.
         consensus: Span,
     },
+    /// A command was refused for overload: the queue was too long for it, or its time ran out there.
+    Shed,
 }
 
 /// The reason why an input was ignored. Metrics count each.

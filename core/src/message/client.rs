@@ -56,6 +56,8 @@ pub enum ClientRequest<P = Bytes> {
         sequence: Sequence,
         /// The client has received all replies up to here, or does not need them.
         acked: Sequence,
+        /// For how long the client still waits. A node refuses a write that it cannot execute in that time.
+        timeout: Span,
         /// The request, as the service encodes it.
         payload: P,
     },
@@ -178,6 +180,9 @@ pub enum ClientRequest<P = Bytes> {
         /// Accepts that the cluster stops if a new disk fails.
         force: bool,
     },
+    /// Asks whether the node still works on a request that was sent on this connection. A client sends this instead of
+    /// the request again. The response is [`ClientResponse::Progress`].
+    Inquire { request: RequestKey },
 }
 
 impl<P> ClientRequest<P> {
@@ -199,6 +204,7 @@ impl<P> ClientRequest<P> {
     pub fn key(&self) -> RequestKey {
         match self {
             ClientRequest::Write { session, sequence, .. } => RequestKey::Write(*session, *sequence),
+            ClientRequest::Inquire { request } => *request,
             ClientRequest::Hello { tag }
             | ClientRequest::Register { tag }
             | ClientRequest::KeepAlive { tag, .. }
@@ -333,6 +339,12 @@ pub enum ClientResponse<P = Bytes> {
     Voters { tag: u64, voters: Box<Voters> },
     /// The response to `Roster`.
     Roster { tag: u64, roster: Box<Roster> },
+    /// The response to `Inquire`. With the tag [`ANNOUNCEMENT`], it reports that a long request is still arriving.
+    Progress {
+        request: RequestKey,
+        /// Whether it is a write that is queued or proposed.
+        is_pending: bool,
+    },
 }
 
 /// The configuration under which a node votes.
@@ -369,11 +381,17 @@ pub struct Founded {
 }
 
 impl<P> ClientResponse<P> {
+    /// Whether the node has sent it unasked, for all clients on the connection.
+    pub fn is_announcement(&self) -> bool {
+        matches!(self, ClientResponse::Members { .. } | ClientResponse::Progress { .. })
+            && self.key() == RequestKey::Tag(ANNOUNCEMENT)
+    }
+
     /// The request that this answers.
     pub fn key(&self) -> RequestKey {
         match self {
             ClientResponse::Written { session, sequence, .. } => RequestKey::Write(*session, *sequence),
-            ClientResponse::Refused { request, .. } => *request,
+            ClientResponse::Refused { request, .. } | ClientResponse::Progress { request, .. } => *request,
             ClientResponse::Welcome { tag, .. }
             | ClientResponse::Registered { tag, .. }
             | ClientResponse::Done { tag }
@@ -419,7 +437,7 @@ impl ClusterFacts {
     }
 }
 
-/// The tag of a [`ClientResponse::Members`] that a node sends unasked. It is meant for all clients on the connection.
+/// The tag of a response that a node sends unasked. It is meant for all clients on the connection.
 pub const ANNOUNCEMENT: u64 = 0;
 
 /// The longest address of a member, in bytes: the longest domain name, a colon and a port.
@@ -451,7 +469,10 @@ pub enum Refusal {
     /// Not queued: the node has not finished opening.
     NotReady,
     /// Not queued: too many requests are waiting.
-    Overloaded,
+    Overloaded {
+        /// An earlier attempt would probably be refused too. Zero if the node has no estimate.
+        retry_after: Span,
+    },
     /// Not queued: the service rejects it, for this reason.
     Invalid(String),
     /// Not queued: the request is over a size limit.
@@ -489,6 +510,9 @@ pub enum Refusal {
 }
 
 impl Refusal {
+    /// Overload by a fixed limit, for which the node has no estimate of the delay.
+    pub const OVERLOADED: Refusal = Refusal::Overloaded { retry_after: Span::ZERO };
+
     /// Whether the refused attempt can never be executed, because it was never proposed.
     pub fn never_queued(&self) -> bool {
         !matches!(self, Refusal::Deposed { .. } | Refusal::Expired | Refusal::Stale)
@@ -501,7 +525,7 @@ impl fmt::Display for Refusal {
             Refusal::NotLeader { leader: Some(leader) } => write!(f, "not the leader; {leader} leads"),
             Refusal::NotLeader { leader: None } => f.write_str("no leader is known"),
             Refusal::NotReady => f.write_str("the member is still starting"),
-            Refusal::Overloaded => f.write_str("overloaded: too many requests are waiting"),
+            Refusal::Overloaded { .. } => f.write_str("overloaded: too many requests are waiting"),
             Refusal::Invalid(why) => write!(f, "invalid request: {why}"),
             Refusal::TooLarge { limit, actual } => write!(f, "{actual} bytes are over the limit of {limit}"),
             Refusal::Deposed { .. } => f.write_str("leader stepped down; outcome unknown"),

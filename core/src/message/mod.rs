@@ -12,5 +12,8 @@ pub use client::{
     ADDRESS_MAX, ANNOUNCEMENT, ClientRequest, ClientResponse, ClusterFacts, DurableSnapshot, Founded, InForce,
     ReadMode, Refusal, RequestKey, Voters, is_address,
 };
-pub use peer::{ForwardOutcome, Hello, LinkRefusal, PeerMessage, Promise, PromiseEntry, Standing, Unknown};
+pub use peer::{
+    AcceptDigest, ForwardOutcome, ForwardTerms, Hello, LinkRefusal, PeerMessage, Probe, Promise, PromiseEntry,
+    Standing, Unknown,
+};
 pub use report::{Filled, Host, Launch, Report, Status, Storage};

@@ -7,6 +7,7 @@ use crate::{
     level,
     membership::Addresses,
     message::Launch,
+    time::{Span, Time},
 };
 use alloc::{boxed::Box, vec::Vec};
 use bytes::Bytes;
@@ -123,6 +124,7 @@ pub enum PeerMessage<P = Batch> {
         nonce: (Incarnation, u64),
         /// The commands. The stamp has no meaning.
         batch: P,
+        terms: Box<ForwardTerms>,
     },
     /// The answer to `Forward`, for some of its commands.
     Forwarded {
@@ -191,6 +193,54 @@ pub enum PeerMessage<P = Batch> {
     Launched(Box<Launch>),
     /// Repeated on links at which one end has no vote, if both support protocol version 6.
     Standing(Box<Standing>),
+    /// Like `Accept`, for a receiver that may have the batch. It travels behind all earlier copies of the batch.
+    AcceptDigest(Box<AcceptDigest>),
+    /// The answer to `AcceptDigest` of a sender that lacks the batch.
+    Missing {
+        view: View,
+        index: Index,
+        /// From the request.
+        attempt: u32,
+    },
+    /// A candidate asks for batches that promises have omitted. Without any, it only shows that it is at work.
+    BatchesAsk { view: View, wanted: Vec<(Index, Digest)> },
+    /// The answer to `BatchesAsk`: the first of the batches that the sender holds. They may be uncommitted.
+    Batches { batches: Vec<(Index, P)> },
+    /// Asks for a `ProbeAck`.
+    Probe(Probe),
+    /// Returns a probe, behind all bulk data that the sender has sent before.
+    ProbeAck(Probe),
+}
+
+/// A proposal without its batch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct AcceptDigest {
+    pub view: View,
+    pub index: Index,
+    pub digest: Digest,
+    /// As in `Accept`.
+    pub commit_index: Index,
+    /// How often the sender has repeated the proposal.
+    pub attempt: u32,
+}
+
+/// The state of a member when it probes a link. Only that member interprets it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Probe {
+    pub incarnation: Incarnation,
+    pub sent: Time,
+    /// The highest index that it knew to be chosen.
+    pub chosen: Index,
+}
+
+/// The terms under which commands are forwarded.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ForwardTerms {
+    /// Only the leader of this view takes them.
+    pub view: View,
+    pub is_urgent: bool,
+    /// For each command, the milliseconds for which its client still waits.
+    pub timeouts: Vec<u32>,
 }
 
 /// How far a disk has come in the log, and whether it waits for a vote.
@@ -222,19 +272,22 @@ pub enum ForwardOutcome {
         /// Number of consecutive commands.
         count: u32,
     },
-    /// The leader accepted none of the commands.
-    Refused {
-        /// Number of commands.
-        count: u32,
-    },
+    /// Some of the commands will get no index. They may be executed all the same.
+    Refused { first: u32, count: u32 },
+    /// Some of the commands were refused for overload, and will never be executed.
+    Overloaded { first: u32, count: u32, retry_after: Span },
+    /// A large message has arrived, so the sender's window has room again.
+    Received,
 }
 
 impl ForwardOutcome {
     /// The position of the first command concerned, and the number of commands.
     pub fn range(&self) -> (usize, usize) {
         match self {
-            ForwardOutcome::Placed { first, count, .. } => (*first as usize, *count as usize),
-            ForwardOutcome::Refused { count } => (0, *count as usize),
+            ForwardOutcome::Placed { first, count, .. }
+            | ForwardOutcome::Refused { first, count }
+            | ForwardOutcome::Overloaded { first, count, .. } => (*first as usize, *count as usize),
+            ForwardOutcome::Received => (0, 0),
         }
     }
 }
@@ -246,11 +299,29 @@ impl PeerMessage {
             |batches: &mut dyn Iterator<Item = &Batch>| batches.map(Batch::level).max().unwrap_or(level::FIRST);
         match self {
             PeerMessage::Accept { batch, .. } | PeerMessage::Delegate { batch, .. } => batch.level(),
-            PeerMessage::Entries { entries, .. } => highest(&mut entries.iter().map(|(_, batch)| batch)),
+            PeerMessage::Entries { entries, .. } | PeerMessage::Batches { batches: entries } => {
+                highest(&mut entries.iter().map(|(_, batch)| batch))
+            }
             PeerMessage::Promise(promise) => {
                 highest(&mut promise.entries.iter().filter_map(|entry| Some(&entry.accepted.as_ref()?.1)))
             }
             _ => level::FIRST,
+        }
+    }
+
+    /// Whether the message travels in the bulk lane of a [link](crate::wire::Outbox): it may be large, or must not
+    /// overtake a large one.
+    pub fn is_bulk(&self) -> bool {
+        match self {
+            PeerMessage::Forward { terms, .. } => !terms.is_urgent,
+            PeerMessage::Accept { .. }
+            | PeerMessage::AcceptDigest(_)
+            | PeerMessage::Delegate { .. }
+            | PeerMessage::Entries { .. }
+            | PeerMessage::Batches { .. }
+            | PeerMessage::SnapshotChunk { .. }
+            | PeerMessage::ProbeAck(_) => true,
+            _ => false,
         }
     }
 }
@@ -268,6 +339,8 @@ impl<P> PeerMessage<P> {
                 | PeerMessage::SnapshotChunk { .. }
                 | PeerMessage::Launched(_)
                 | PeerMessage::Standing(_)
+                | PeerMessage::Probe(_)
+                | PeerMessage::ProbeAck(_)
         )
     }
 
@@ -287,7 +360,10 @@ impl<P> PeerMessage<P> {
             | PeerMessage::Chosen { view, .. }
             | PeerMessage::Heartbeat { view, .. }
             | PeerMessage::HeartbeatAck { view, .. }
+            | PeerMessage::Missing { view, .. }
+            | PeerMessage::BatchesAsk { view, .. }
             | PeerMessage::HighWater { view, .. } => *view,
+            PeerMessage::AcceptDigest(accept) => accept.view,
             PeerMessage::Promise(promise) => promise.view,
             PeerMessage::Standing(standing) => View::first_of(standing.epoch),
             PeerMessage::Entries { leading, .. } => leading.as_ref().map_or(View::ZERO, |leading| leading.0),
@@ -304,6 +380,9 @@ impl<P> PeerMessage<P> {
             | PeerMessage::Forwarded { .. }
             | PeerMessage::ReadIndexAsk { .. }
             | PeerMessage::ReadIndex { .. }
+            | PeerMessage::Batches { .. }
+            | PeerMessage::Probe(_)
+            | PeerMessage::ProbeAck(_)
             | PeerMessage::HighWaterAsk { .. } => View::ZERO,
         }
     }
@@ -394,12 +473,21 @@ pub struct PromiseEntry<P = Batch> {
     pub index: Index,
     /// The last accepted batch, and the view in which it was accepted. The view has no meaning if `committed` is set.
     pub accepted: Option<(View, P)>,
+    /// In place of `accepted`, to keep the promise short: the view and the digest of that batch.
+    pub omitted: Option<(View, Digest)>,
     /// Whether that batch is known to be committed.
     pub committed: bool,
     /// A newer record whose payload is lost.
     pub unknown: Option<Unknown>,
     /// Whether the entry is complete even if the sender has lost other records.
     pub certain: bool,
+}
+
+impl PromiseEntry {
+    /// The view and the digest of the last accepted batch, whether or not the batch is here.
+    pub fn acceptance(&self) -> Option<(View, Digest)> {
+        self.accepted.as_ref().map(|(view, batch)| (*view, batch.digest())).or(self.omitted)
+    }
 }
 
 /// A record whose payload is lost, while its header is readable.

@@ -48,7 +48,7 @@ use announcements::Announcements;
 use core::fmt;
 use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
 use ready_reads::ReadyReads;
-use requests::{reply, reply_forwarded};
+use requests::reply;
 use snapshots::Copied;
 use watches::Watches;
 
@@ -273,7 +273,12 @@ impl<S: Service> Node<S> {
             Input::Peer { from, message } if self.speaks() => {
                 self.with_turn(out, |replica, turn| replica.receive(turn, from, message));
             }
-            Input::Peer { .. } => out.push(Output::Note(Note::Ignored(Ignored::NotRunning))),
+            Input::Transferring { peer } if self.speaks() => {
+                self.with_turn(out, |replica, turn| replica.transferring(turn, peer));
+            }
+            Input::Peer { .. } | Input::Transferring { .. } => {
+                out.push(Output::Note(Note::Ignored(Ignored::NotRunning)))
+            }
             Input::Link { peer, up } => self.link(out, peer, up),
             Input::Client { connection, request } => {
                 let is_write = matches!(request, ClientRequest::Write { .. });
@@ -341,7 +346,7 @@ impl<S: Service> Node<S> {
         {
             return Some((self.now, Timer::Turn));
         }
-        let replica = running.then(|| self.replica.deadline(next_expiry));
+        let replica = running.then(|| self.replica.deadline(self.now, next_expiry));
         let watches = if running { self.watches.deadline(self.config.options.election_timeout) } else { None };
         // A node that shuts down waits for its disk for one election timeout at most.
         let since = if self.phase == Phase::Stopping { self.journal.waiting_since() } else { None };
@@ -460,6 +465,11 @@ impl<S: Service> Node<S> {
         }
     }
 
+    /// Bytes of the commands that wait to be proposed or forwarded.
+    pub fn queued_bytes(&self) -> usize {
+        self.replica.queued_bytes()
+    }
+
     /// The latencies of its clients' requests since it opened.
     pub fn latencies(&self) -> &Latencies {
         &self.latencies
@@ -482,8 +492,9 @@ impl<S: Service> Node<S> {
         }
         let leaves = self.is_awaited();
         if self.speaks() {
-            let next_expiry = self.machine.next_expiry();
-            self.with_turn(out, |replica, turn| replica.end_turn(turn, next_expiry));
+            let Self { now, rng, journal, replica, machine, .. } = self;
+            let has_executed = |session, sequence| machine.has_executed(session, sequence);
+            replica.end_turn(&mut Turn { now: *now, rng, journal, out }, machine.next_expiry(), &has_executed);
         }
         self.journal.flush(self.now, out);
         leaves
@@ -621,7 +632,7 @@ impl<S: Service> Node<S> {
             let Self { now, rng, journal, replica, answers, latencies, .. } = self;
             let turn = &mut Turn { now: *now, rng, journal, out };
             for (place, waiter) in replica.take_placed(turn, index) {
-                reply_forwarded(turn, latencies, waiter, answers[place].clone());
+                reply(turn, latencies, waiter, answers[place].clone());
             }
             let waiters = replica.take_waiters(turn, index, digest);
             assert!(waiters.len() == 0 || waiters.len() == answers.len(), "one answer per command");

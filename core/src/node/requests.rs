@@ -7,8 +7,14 @@ use crate::{
     ids::ConnectionId,
     interface::Output,
     message::{ClientRequest, ClientResponse, ClusterFacts, ReadMode, Refusal, RequestKey},
-    replica::{Replica, reads::Read, request_queue::Waiter, turn::Turn},
+    replica::{
+        Replica,
+        admission::{Request, Waiter},
+        reads::Read,
+        turn::Turn,
+    },
     service::{Access, Answer, Service},
+    time::Time,
 };
 use alloc::{boxed::Box, vec::Vec};
 use bytes::Bytes;
@@ -18,6 +24,8 @@ use bytes::Bytes;
 const ANSWERS_PER_STEP: usize = 1 << 20;
 /// Each result counts as at least this many bytes.
 const ANSWER_MIN: usize = 64;
+/// A longer write is not urgent. This is room for the ids of 16,000 leases.
+const URGENT_MAX: usize = 128 << 10;
 
 /// A request that needs the replica or the service.
 enum Work {
@@ -30,7 +38,11 @@ impl<S: Service> Node<S> {
     pub(super) fn client(&mut self, out: &mut Vec<Output>, connection: ConnectionId, request: ClientRequest) {
         self.connections.insert(connection);
         let reply = |out: &mut Vec<Output>, response| out.push(Output::Reply { connection, response });
+        let mut deadline = Time::NEVER;
         let (request, work) = match request {
+            ClientRequest::Inquire { request } => {
+                return reply(out, ClientResponse::Progress { request, is_pending: self.replica.is_pending(request) });
+            }
             ClientRequest::Hello { tag } => {
                 let (node, leader) = (self.config.node, self.replica.leader());
                 return reply(out, ClientResponse::Welcome { tag, node, leader });
@@ -63,7 +75,8 @@ impl<S: Service> Node<S> {
                 (RequestKey::Tag(tag), Work::Command(Command::KeepAlive { session }))
             }
             ClientRequest::Close { tag, session } => (RequestKey::Tag(tag), Work::Command(Command::Close { session })),
-            ClientRequest::Write { session, sequence, acked, payload } => {
+            ClientRequest::Write { session, sequence, acked, timeout, payload } => {
+                deadline = self.now + timeout;
                 let command = Command::Request { session, sequence, acked, payload };
                 (RequestKey::Write(session, sequence), Work::Command(command))
             }
@@ -77,15 +90,32 @@ impl<S: Service> Node<S> {
                 (RequestKey::Tag(tag), Work::Read { tag, mode: ReadMode::Stale, payload })
             }
         };
-        if let Some(refusal) = self.objection(&work) {
-            return reply(out, ClientResponse::Refused { request, refusal });
+        match self.objection(&work) {
+            Some(refusal) => reply(out, ClientResponse::Refused { request, refusal }),
+            None => self.begin(out, (connection, request), work, deadline),
         }
+    }
+
+    fn begin(
+        &mut self,
+        out: &mut Vec<Output>,
+        (connection, request): (ConnectionId, RequestKey),
+        work: Work,
+        deadline: Time,
+    ) {
         let at = self.now;
         let read = |tag, payload| Read { connection, tag, payload, at };
         match work {
             Work::Command(command) => {
                 let waiter = Waiter::Client { connection, request, at };
-                self.with_turn(out, |replica, turn| replica.submit(turn, waiter, &command));
+                let is_urgent = match &command {
+                    Command::Request { payload, .. } => {
+                        self.machine.service().is_urgent(payload) && payload.len() <= URGENT_MAX
+                    }
+                    Command::Register | Command::KeepAlive { .. } | Command::Close { .. } => true,
+                };
+                let request = Request { waiter, command, deadline, is_urgent };
+                self.with_turn(out, |replica, turn| replica.submit(turn, request));
             }
             Work::Read { tag, mode: ReadMode::Leader, payload } => {
                 self.with_turn(out, |replica, turn| replica.read(turn, read(tag, payload)));
@@ -232,7 +262,7 @@ impl<S: Service> Node<S> {
 }
 
 fn overloaded(&Read { connection, tag, .. }: &Read) -> Output {
-    let (request, refusal) = (RequestKey::Tag(tag), Refusal::Overloaded);
+    let (request, refusal) = (RequestKey::Tag(tag), Refusal::OVERLOADED);
     Output::Reply { connection, response: ClientResponse::Refused { request, refusal } }
 }
 
@@ -246,20 +276,6 @@ pub(super) fn reply(turn: &mut Turn, latencies: &mut Latencies, waiter: Waiter, 
         };
         kind.record(turn.now.since(at));
         Output::put(turn.out, || Output::Reply { connection, response: respond(request, answer) });
-    }
-}
-
-/// Answers the client of a command that this node has forwarded. If this copy of a write was not executed, the outcome
-/// is unknown: the message may have been delivered twice, and the other copy may be executed later (H15).
-pub(super) fn reply_forwarded(turn: &mut Turn, latencies: &mut Latencies, waiter: Waiter, answer: Answer) {
-    match waiter {
-        Waiter::Client { connection, request: request @ RequestKey::Write(..), .. }
-            if answer.refusal().is_some_and(|refusal| refusal.never_queued()) =>
-        {
-            let refusal = Refusal::Deposed { leader: None };
-            turn.out.push(Output::Reply { connection, response: ClientResponse::Refused { request, refusal } });
-        }
-        _ => reply(turn, latencies, waiter, answer),
     }
 }
 

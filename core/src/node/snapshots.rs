@@ -181,7 +181,7 @@ impl<S: Service> Node<S> {
                         self.replica.keep_snapshot(self.now);
                         return self.copies.push(Copied { connection, tag, seal, number });
                     }
-                    Err(Refusal::Overloaded)
+                    Err(Refusal::OVERLOADED)
                 } else {
                     Ok((tag, newest))
                 }
@@ -235,7 +235,7 @@ impl<S: Service> Node<S> {
                 BlockRead::Done(payload) => ClientResponse::SnapshotBlock { tag, payload },
                 // The client asks again after a pause.
                 BlockRead::Failed => {
-                    ClientResponse::Refused { request: RequestKey::Tag(tag), refusal: Refusal::Overloaded }
+                    ClientResponse::Refused { request: RequestKey::Tag(tag), refusal: Refusal::OVERLOADED }
                 }
                 BlockRead::Damaged => self.tell_snapshot(tag, self.journal.snapshot().copied()),
             };

@@ -29,6 +29,10 @@
 //! Answers may be of different ages. A promise binds from the moment it is answered, so an answer stays complete for
 //! the views below, and a later answer that knows an index committed only confirms the decision.
 //!
+//! # Omitted batches
+//! A promise may name a batch by its digest. The rule needs only views and digests, so it decides the same. The
+//! candidate then fetches the one batch that was decided, unless it has it ([`super::omitted`]).
+//!
 //! # Lying disks
 //! A disk that reports syncs which it does not perform may forget an acceptance, and nothing reveals it. That is
 //! survived if any two quorums of the phases also share a member with an honest disk. But the proof needs what that
@@ -37,7 +41,7 @@
 
 use crate::{
     batch::Batch,
-    ids::{Index, NodeId, NodeSet, View},
+    ids::{Digest, Index, NodeId, NodeSet, View},
     message::PromiseEntry,
     quorum::QuorumSystem,
 };
@@ -70,6 +74,8 @@ pub enum Decision {
     Propose(Batch),
     /// The index is committed, and only a snapshot of this member has the result.
     Install(NodeId),
+    /// The batch with this digest is decided, and only these members have it.
+    Fetch(Digest, NodeSet),
     /// The answers do not decide yet.
     Wait,
 }
@@ -79,33 +85,46 @@ impl Decision {
     pub fn batch(&self) -> Option<&Batch> {
         match self {
             Decision::Committed(batch) | Decision::Propose(batch) => Some(batch),
-            Decision::Wait | Decision::Install(_) => None,
+            Decision::Wait | Decision::Install(_) | Decision::Fetch(..) => None,
         }
     }
 }
 
-/// Decides index `k` from the complete answers. Everything up to `known` was chosen before `Prepare` left.
-pub fn decide(k: Index, quorums: &QuorumSystem, known: Index, answers: &BTreeMap<NodeId, Answer>) -> Decision {
+/// Decides index `k` from the complete answers. Everything up to `known` was chosen before `Prepare` left. `fetched`
+/// is a batch that an answer may have omitted there.
+pub fn decide(
+    k: Index,
+    quorums: &QuorumSystem,
+    known: Index,
+    answers: &BTreeMap<NodeId, Answer>,
+    fetched: Option<&Batch>,
+) -> Decision {
     let heard = || answers.iter().filter(|(node, answer)| answer.complete && quorums.members().contains(**node));
     let entries: Vec<(NodeId, &PromiseEntry)> =
         heard().filter_map(|(node, answer)| Some((*node, answer.entries.get(&k)?))).collect();
-    let held = |digest| {
+    let holders = |digest| -> NodeSet {
+        let holds = |entry: &PromiseEntry| entry.acceptance().is_some_and(|(_, held)| held == digest);
+        entries.iter().filter(|(_, entry)| holds(entry)).map(|(node, _)| *node).collect()
+    };
+    let held = |digest| (!holders(digest).is_empty()).then_some(digest);
+    let with_batch = |decision: fn(Batch) -> Decision, digest| {
         let batches = entries.iter().filter_map(|(_, entry)| entry.accepted.as_ref().map(|(_, batch)| batch));
-        batches.into_iter().find(|batch| batch.digest() == digest)
+        let batch = batches.chain(fetched).find(|batch| batch.digest() == digest);
+        batch.map_or_else(|| Decision::Fetch(digest, holders(digest)), |batch| decision(batch.clone()))
     };
     // Rule 1. It also covers a member that knew the batch committed and lost its body, while another still holds it.
     for (_, entry) in &entries {
-        if let (true, Some((_, batch))) = (entry.committed, &entry.accepted) {
-            return Decision::Committed(batch.clone());
+        if let (true, Some((_, digest))) = (entry.committed, entry.acceptance()) {
+            return with_batch(Decision::Committed, digest);
         }
-        if let Some(batch) = entry.unknown.filter(|unknown| unknown.committed).and_then(|unknown| held(unknown.digest))
+        if let Some(digest) = entry.unknown.filter(|unknown| unknown.committed).and_then(|unknown| held(unknown.digest))
         {
-            return Decision::Committed(batch.clone());
+            return with_batch(Decision::Committed, digest);
         }
     }
     // Rule 2.
     let revealed = entries.iter().filter_map(|(_, entry)| entry.unknown.and_then(|u| Some((u.view, held(u.digest)?))));
-    let accepted = entries.iter().filter_map(|(_, entry)| entry.accepted.as_ref().map(|(view, batch)| (*view, batch)));
+    let accepted = entries.iter().filter_map(|(_, entry)| entry.acceptance());
     let highest = accepted.chain(revealed).max_by_key(|(view, _)| *view);
     let u = highest.map_or(View::ZERO, |(view, _)| view);
     // Rule 3.
@@ -126,8 +145,8 @@ pub fn decide(k: Index, quorums: &QuorumSystem, known: Index, answers: &BTreeMap
     let hides = is_lost || quorums.has_phase2_quorum(hiding);
     match highest {
         _ if hides => compacted.map_or(Decision::Wait, Decision::Install),
-        Some((_, batch)) if k <= known => Decision::Committed(batch.clone()),
-        Some((_, batch)) => Decision::Propose(batch.clone()),
+        Some((_, digest)) if k <= known => with_batch(Decision::Committed, digest),
+        Some((_, digest)) => with_batch(Decision::Propose, digest),
         None if compacted.is_none() && !chosen && k > known => Decision::Propose(Batch::noop()),
         None => compacted.map_or(Decision::Wait, Decision::Install),
     }

@@ -98,6 +98,11 @@ impl Learner {
         self.counter = self.counter.max(number);
     }
 
+    /// The highest index known to be chosen.
+    pub(super) fn chosen(&self) -> Index {
+        self.chosen
+    }
+
     /// Records that `index` is chosen.
     pub(super) fn hear_of(&mut self, index: Index) {
         self.chosen = self.chosen.max(index);
@@ -274,6 +279,17 @@ impl Replica {
         if self.learner.fetch.is_some() || !missing || self.receives_snapshot() || turn.journal.is_behind() {
             return;
         }
+        if matches!(&self.role, Role::Candidate(candidate) if candidate.is_fetching()) {
+            return;
+        }
+        let from = self.log.commit_index().next();
+        let to = self.fetchable(turn, self.learner.chosen.max(from));
+        if to < from {
+            return;
+        }
+        // The answer must not repeat a large batch that is here.
+        let is_here = |at: &u64| self.log.committed(Index(*at)).is_some_and(Batch::is_large);
+        let to = (from.0..=to.0).take(FETCH_ENTRIES as usize).find(is_here).map_or(to, |at| Index(at - 1));
         // The leader has to see whether a learner is up to date.
         let goes_around = self.options.thrifty == Thrifty::On && !incomplete && self.links.votes();
         let peer = if goes_around { self.neighbour(turn.now).unwrap_or(peer) } else { peer };
@@ -281,8 +297,6 @@ impl Replica {
             return;
         }
         self.learner.counter += 1;
-        let from = self.log.commit_index().next();
-        let to = self.learner.chosen.max(from);
         self.learner.fetch = Some(Fetch { counter: self.learner.counter, asked: peer, at: turn.now });
         turn.note(Note::Fetching { from, to });
         let nonce = (self.incarnation, self.learner.counter);
@@ -326,7 +340,8 @@ impl Replica {
     pub(super) fn retry_fetch(&mut self, turn: &mut Turn) {
         let last = self.learner.fetch.as_ref().map(|fetch| fetch.asked);
         let patience = self.learner.patience.max(self.retry_interval());
-        if self.learner.fetch.as_ref().is_some_and(|fetch| turn.now.since(fetch.at) >= patience) {
+        let late = self.learner.fetch.as_ref().filter(|fetch| turn.now.since(fetch.at) >= patience);
+        if late.map(|fetch| (fetch.asked, fetch.at)).is_some_and(|(peer, at)| !self.may_be_under_way(turn, peer, at)) {
             self.learner.fetch = None;
             if let Some(silent) = last {
                 self.pass_over(silent, turn.now);

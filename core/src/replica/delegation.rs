@@ -23,11 +23,11 @@ use super::{
     commit::ring_step,
     latency::{PeerLatency, SUSPECTED},
     leader::Leader,
-    replication::{RESEND_MAX, is_late},
+    replication::{Accept, RESEND_MAX, is_late},
     retry_interval,
     timers::Timer,
     turn::Turn,
-    window::Window,
+    window::{Copies, Window},
 };
 use crate::{
     batch::Batch,
@@ -72,6 +72,7 @@ struct Delegation {
     asked: Option<NodeSet>,
     sent: Time,
     resent: u32,
+    copies: Copies,
 }
 
 impl Delegations {
@@ -238,7 +239,8 @@ impl Replica {
         let sure = accepted.with(me).with(from);
         let asked = self.first_asked(turn.now, index, sure);
         let running = &mut self.delegations.running;
-        running.insert(index, Delegation { digest, commit_index, accepted, asked, sent: turn.now, resent: 0 });
+        let (sent, copies) = (turn.now, Copies::default());
+        running.insert(index, Delegation { digest, commit_index, accepted, asked, sent, resent: 0, copies });
         if asked.is_some() {
             self.watch(turn.now);
         }
@@ -283,6 +285,19 @@ impl Replica {
         }
     }
 
+    /// Sends the batch of a proposal that runs here to a member that lacks it.
+    pub(super) fn delegated_missing(&mut self, turn: &mut Turn, from: NodeId, view: View, index: Index, attempt: u32) {
+        let running = self.delegations.running.get_mut(&index).filter(|_| view == self.promised);
+        let Some(running) = running else { return turn.ignore(Ignored::NotProposed) };
+        match self.log.find(index, running.digest) {
+            Some(batch) if running.copies.grant(from, attempt, running.resent) => {
+                let (batch, commit_index, coordinator) = (batch.clone(), running.commit_index, self.me);
+                turn.send(NodeSet::only(from), PeerMessage::Accept { view, index, batch, commit_index, coordinator });
+            }
+            _ => turn.ignore(Ignored::Duplicate),
+        }
+    }
+
     /// Repeats late proposals to every member that has not accepted them.
     pub(super) fn retry_delegations(&mut self, turn: &mut Turn) {
         let (view, me, others) = (self.promised, self.me, self.others());
@@ -311,8 +326,8 @@ impl Replica {
             (running.sent, running.resent) = (turn.now, running.resent + 1);
             turn.note(Note::Retransmitted { index });
             let (batch, commit_index) = (log.held(index).clone(), running.commit_index);
-            let accept = PeerMessage::Accept { view, index, batch, commit_index, coordinator: me };
-            turn.send(others.difference(running.accepted), accept);
+            let accept = Accept { view, index, batch, commit_index, coordinator: me };
+            turn.send(others.difference(running.accepted), accept.repetition(running.resent));
         }
     }
 }

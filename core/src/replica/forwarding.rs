@@ -8,41 +8,50 @@
 //! member, and a user of HTTP need not know which member leads. The option decides only whether an arriving command is
 //! refused or forwarded. Everything after that is the same, and equally safe.
 //!
+//! Commands wait in a [backlog](super::admission) as they do at the leader, so a narrow link to the leader builds no
+//! queue in which deadlines pass unseen. Urgent commands travel in messages of their own, which overtake the others.
+//!
 //! # Why clients get correct outcomes
-//! A forwarded command may be executed no matter what is heard of it afterwards. So it is never refused as *not queued*
-//! any more, only as *outcome unknown* (H15). That happens when the leader refuses it (another copy of the message may
-//! have been accepted), when no index is reported or nothing is executed there in time, when this replica learns of
-//! another view, or when a different batch is executed at the reported index. A client that retries learns the result
-//! of its request: sessions remember it, and a command that was queued twice is executed once.
+//! A `Forward` names a view, and the leader of that view takes each one at most once. So a command that this leader
+//! refuses for overload is *not done*: no other copy of the message can queue it.
+//!
+//! After any other trouble a forwarded command may still be executed, so its outcome is *unknown* (H15). That happens
+//! when the leader does not take the message, when no index is reported or nothing is executed there in time, when this
+//! replica learns of another view, or when a different batch is executed at the reported index. A client that retries
+//! learns the result of its request: sessions remember it, and a command that was queued twice is executed once.
 
 use super::{
     Replica, Role,
-    request_queue::{Waiter, refuse},
+    admission::{Backlog, Queued, Request, Room, Waiter, refuse},
     turn::Turn,
 };
 use crate::{
-    batch::{Batch, BatchBuilder, Command, Stamp},
+    batch::{Batch, BatchBuilder, Stamp},
     ids::{ConnectionId, Digest, Incarnation, Index, NodeId, NodeSet},
-    interface::{Ignored, Note},
-    message::{ForwardOutcome, PeerMessage, Refusal},
+    interface::{Ignored, Note, Output},
+    message::{ForwardOutcome, ForwardTerms, PeerMessage, Refusal},
     options::{Delegate, Options, Participant},
-    time::Time,
+    time::{Span, Time},
 };
-use alloc::{collections::BTreeMap, vec::Vec};
+use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
+
+/// Maximum number of commands in one message, so that their timeouts fit into its header.
+const COMMANDS_MAX: usize = 1 << 16;
+/// Maximum number of refusals for overload that share one answer.
+const REFUSALS_MERGED: usize = 64;
 
 /// Commands of this replica's clients, on their way to the leader.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(super) struct Forwards {
-    /// Commands that arrived in this loop iteration.
-    batch: BatchBuilder,
-    waiters: Vec<Waiter>,
+    /// Commands that are not sent yet.
+    pub(super) backlog: Backlog,
     /// Number of the last `Forward` message in this incarnation.
     counter: u64,
     /// Sent commands that have no index yet, by the number of their message.
     sent: BTreeMap<u64, Sent>,
     /// Commands with an index, by that index.
     placed: BTreeMap<Index, Placed>,
-    /// Number of waiting clients in all of these.
+    /// Number of waiting clients in `sent` and `placed`.
     waiting: usize,
     /// Everything up to here has been executed.
     applied: Index,
@@ -52,6 +61,7 @@ pub(super) struct Forwards {
 struct Sent {
     to: NodeId,
     at: Time,
+    is_urgent: bool,
     /// The client of each command; `None` once the command has an index, or the connection is closed.
     waiters: Vec<Option<Waiter>>,
 }
@@ -66,66 +76,79 @@ struct Placed {
 }
 
 impl Forwards {
+    pub(super) fn new(options: &Options) -> Self {
+        let (backlog, sent, placed) = (Backlog::new(options), BTreeMap::new(), BTreeMap::new());
+        Self { backlog, counter: 0, sent, placed, waiting: 0, applied: Index::ZERO }
+    }
+
     /// Numbers the next messages from here on.
     pub(super) fn number_from(&mut self, number: u64) {
         self.counter = self.counter.max(number);
     }
 
-    /// Drops the commands of a closed connection.
-    pub(super) fn forget(&mut self, connection: ConnectionId) {
-        let stays = |waiter: &Waiter| waiter.connection() != Some(connection);
-        if self.waiting == 0 {
-            return;
-        }
-        let mut places = self.waiters.iter();
-        self.batch.retain(|_| stays(places.next().expect("every command has a waiter")));
-        self.waiters.retain(stays);
-        for sent in self.sent.values_mut() {
-            for waiter in &mut sent.waiters {
-                *waiter = waiter.take().filter(stays);
-            }
-        }
-        for placed in self.placed.values_mut() {
-            placed.waiters.retain(|(_, waiter)| stays(waiter));
-        }
-        self.count();
+    #[inline]
+    pub(super) fn wants_to_send(&self, now: Time) -> bool {
+        self.backlog.may_send_urgent() || self.backlog.may_send_ordinary(now)
     }
 
-    /// Removes messages and batches that no client waits for, and counts the rest.
-    fn count(&mut self) {
-        self.sent.retain(|_, sent| sent.waiters.iter().any(Option::is_some));
-        self.placed.retain(|_, placed| !placed.waiters.is_empty());
-        let sent = self.sent.values().flat_map(|sent| &sent.waiters).flatten().count();
-        let placed: usize = self.placed.values().map(|placed| placed.waiters.len()).sum();
-        self.waiting = self.waiters.len() + sent + placed;
+    #[inline]
+    fn is_idle(&self) -> bool {
+        self.waiting == 0 && self.backlog.len() == 0 && self.sent.is_empty()
+    }
+
+    /// Drops the commands of a closed connection.
+    pub(super) fn forget(&mut self, connection: ConnectionId) {
+        if !self.is_idle() {
+            self.backlog.forget(connection);
+            self.remove(|waiter, _, _| waiter.connection() == Some(connection));
+        }
+    }
+
+    /// Removes the clients of sent commands for which `goes` holds, and returns them. It also gets the time since which
+    /// they wait for the next step, and their index if they have one.
+    fn remove(&mut self, goes: impl Fn(&Waiter, Time, Option<Index>) -> bool) -> Vec<Waiter> {
+        let mut gone = Vec::new();
+        for Sent { at, waiters, .. } in self.sent.values_mut() {
+            gone.extend(waiters.iter_mut().filter_map(|waiter| waiter.take_if(|waiter| goes(waiter, *at, None))));
+        }
+        self.placed.retain(|index, Placed { at, waiters, .. }| {
+            gone.extend(waiters.extract_if(.., |(_, waiter)| goes(waiter, *at, Some(*index))).map(|(_, it)| it));
+            !waiters.is_empty()
+        });
+        gone.iter().for_each(|waiter| self.finish(waiter));
+        gone
+    }
+
+    fn finish(&mut self, waiter: &Waiter) {
+        self.waiting -= 1;
+        self.backlog.finish(waiter);
     }
 
     /// Refuses the clients that wait for a batch up to `index`. A snapshot has replaced it, so its results are unknown.
     pub(super) fn pass_over(&mut self, turn: &mut Turn, index: Index, leader: Option<NodeId>) {
         self.applied = self.applied.max(index);
-        while let Some(entry) = self.placed.first_entry().filter(|entry| *entry.key() <= index) {
-            for (_, waiter) in entry.remove().waiters {
-                refuse(turn, waiter, Refusal::Deposed { leader });
-            }
+        for waiter in self.remove(|_, _, placed| placed.is_some_and(|placed| placed <= index)) {
+            refuse(turn, waiter, Refusal::Deposed { leader });
         }
-        self.count();
     }
 
     /// Refuses all waiting clients. Commands that have been sent may still be executed.
-    pub(super) fn refuse_all(&mut self, turn: &mut Turn, leader: Option<NodeId>) {
-        if self.waiting == 0 {
+    #[inline]
+    pub(super) fn refuse_all(&mut self, turn: &mut Turn, options: &Options, leader: Option<NodeId>) {
+        if self.is_idle() {
             return;
         }
-        self.batch = BatchBuilder::default();
-        for waiter in self.waiters.drain(..) {
-            refuse(turn, waiter, Refusal::NotLeader { leader });
-        }
-        let sent = core::mem::take(&mut self.sent).into_values().flat_map(|sent| sent.waiters).flatten();
-        let placed = core::mem::take(&mut self.placed).into_values().flat_map(|placed| placed.waiters);
-        for waiter in sent.chain(placed.map(|(_, waiter)| waiter)) {
+        self.backlog.refuse_all(turn, leader);
+        for waiter in self.remove(|_, _, _| true) {
             refuse(turn, waiter, Refusal::Deposed { leader });
         }
-        self.waiting = 0;
+        self.sent.clear();
+        self.backlog = Backlog::new(options);
+    }
+
+    /// Takes message `number` out of the window. An urgent one says nothing about those that it has overtaken.
+    fn acknowledge(&mut self, now: Time, number: u64, is_urgent: bool) {
+        if is_urgent { self.backlog.acknowledge_urgent(number) } else { self.backlog.acknowledge(now, number) }
     }
 }
 
@@ -146,71 +169,73 @@ impl Replica {
         leader.filter(|leader| self.links.is_verified(*leader))
     }
 
-    /// Queues a command for the leader. Returns false if this replica does not forward.
-    pub(super) fn forward(&mut self, turn: &mut Turn, waiter: Waiter, command: &Command) -> bool {
-        if !waiter.connection().is_some_and(|connection| self.forwards_for(connection)) {
-            return false;
+    /// Queues a command for the leader. Returns it if this replica does not forward.
+    pub(super) fn forward(&mut self, turn: &mut Turn, request: Request) -> Option<Request> {
+        let forwards = request.waiter.connection().is_some_and(|connection| self.forwards_for(connection));
+        if !forwards || self.forwards_to().is_none() {
+            return Some(request);
         }
-        let Some(leader) = self.forwards_to() else { return false };
-        if self.forwards.waiting >= self.options.queue_max {
-            refuse(turn, waiter, Refusal::Overloaded);
-            return true;
-        }
-        let batch = &self.forwards.batch;
-        let fits = batch.len() < self.options.max_batch
-            && (batch.is_empty() || batch.size() + command.size() <= self.options.max_batch_bytes);
-        if !fits {
-            self.send_forwards(turn, leader);
-        }
-        self.forwards.batch.push(command);
-        self.forwards.waiters.push(waiter);
-        self.forwards.waiting += 1;
-        true
+        self.forwards.backlog.admit(turn, &self.options, self.forwards.waiting, request);
+        None
     }
 
-    pub(super) fn wants_forward(&self) -> bool {
-        !self.forwards.waiters.is_empty()
-    }
-
-    /// Sends the commands that have arrived.
+    /// Sends the commands that have arrived, as far as the window permits.
     pub(super) fn forward_gathered(&mut self, turn: &mut Turn) {
-        match self.forwards_to() {
-            Some(leader) if self.wants_forward() => self.send_forwards(turn, leader),
-            Some(_) => {}
-            None => self.forwards.refuse_all(turn, self.following.filter(|leader| *leader != self.me)),
+        if self.forwards.is_idle() {
+            return;
+        }
+        let Some(leader) = self.forwards_to() else {
+            return self.forwards.refuse_all(turn, &self.options, self.following.filter(|leader| *leader != self.me));
+        };
+        self.forwards.backlog.expire_first(turn);
+        while self.forwards.wants_to_send(turn.now) {
+            self.send_forward(turn, leader);
         }
     }
 
-    fn send_forwards(&mut self, turn: &mut Turn, leader: NodeId) {
-        let forwards = &mut self.forwards;
-        forwards.counter += 1;
-        let (nonce, batch) =
-            ((self.incarnation, forwards.counter), forwards.batch.finish(Stamp::of_nobody(Time::ZERO)));
-        let waiters = forwards.waiters.drain(..).map(Some).collect();
-        forwards.sent.insert(forwards.counter, Sent { to: leader, at: turn.now, waiters });
-        turn.send(NodeSet::only(leader), PeerMessage::Forward { nonce, batch });
+    fn send_forward(&mut self, turn: &mut Turn, leader: NodeId) {
+        let Self { forwards: Forwards { backlog, counter, .. }, options, .. } = self;
+        *counter += 1;
+        let (now, number, is_urgent) = (turn.now, *counter, backlog.may_send_urgent());
+        let (mut batch, mut waiters, mut timeouts) = (BatchBuilder::default(), Vec::new(), Vec::new());
+        let take = |Queued { request, .. }| {
+            batch.push(&request.command);
+            waiters.push(Some(request.waiter));
+            timeouts.push(u32::try_from(request.deadline.since(now).0 / Span::millis(1).0).unwrap_or(u32::MAX));
+        };
+        let mut room = Room::new(options.max_batch.min(COMMANDS_MAX), options.max_batch_bytes);
+        if is_urgent {
+            backlog.take_urgent(options, number, &mut room, take);
+        } else {
+            backlog.take_ordinary(turn, options, number, &mut room, take);
+        }
+        self.forwards.waiting += waiters.len();
+        self.forwards.sent.insert(number, Sent { to: leader, at: now, is_urgent, waiters });
+        let (nonce, batch) = ((self.incarnation, number), batch.finish(Stamp::of_nobody(Time::ZERO)));
+        let terms = Box::new(ForwardTerms { view: self.promised, is_urgent, timeouts });
+        turn.send(NodeSet::only(leader), PeerMessage::Forward { nonce, batch, terms });
     }
 
     /// Gives up commands for which the leader reported no index in time, or whose batch was not executed here in time:
-    /// this replica may hear the leader and still be unable to fetch that batch.
+    /// this replica may hear the leader and still be unable to fetch that batch. While bulk data moves, they probably
+    /// wait behind it, and a retry would only add to it.
     pub(super) fn retry_forwards(&mut self, turn: &mut Turn) {
-        if self.forwards.waiting == 0 {
+        if self.forwards.is_idle() {
             return;
         }
-        let patience = self.options.election_timeout.times(2);
+        let (now, timeout, grace) = (turn.now, self.options.election_timeout.times(2), self.grace());
+        let moved = self.moved.unwrap_or(Time::ZERO);
+        let is_late = |at: Time| now.since(at.max(moved)) >= timeout || now.since(at) >= grace;
         let leader = self.following.filter(|leader| *leader != self.me);
-        let now = turn.now;
-        for sent in self.forwards.sent.values_mut().filter(|sent| now.since(sent.at) >= patience) {
-            for waiter in sent.waiters.iter_mut().filter_map(Option::take) {
-                refuse(turn, waiter, Refusal::Deposed { leader });
-            }
+        let forwards = &mut self.forwards;
+        forwards.backlog.expire(turn);
+        for waiter in forwards.remove(|_, at, _| is_late(at)) {
+            refuse(turn, waiter, Refusal::Deposed { leader });
         }
-        for placed in self.forwards.placed.values_mut().filter(|placed| now.since(placed.at) >= patience) {
-            for (_, waiter) in placed.waiters.drain(..) {
-                refuse(turn, waiter, Refusal::Deposed { leader });
-            }
+        while let Some(first) = forwards.sent.first_entry().filter(|first| is_late(first.get().at)) {
+            let (number, sent) = first.remove_entry();
+            forwards.acknowledge(now, number, sent.is_urgent);
         }
-        self.forwards.count();
     }
 
     pub(super) fn forwarded(
@@ -229,10 +254,11 @@ impl Replica {
             return turn.ignore(Ignored::OutOfRange);
         };
         let waiters = waiters.iter_mut().enumerate().filter_map(|(place, waiter)| Some((place, waiter.take()?)));
-        let waiters: Vec<_> = waiters.collect();
+        let (waiters, is_urgent): (Vec<_>, _) = (waiters.collect(), sent.is_urgent);
         if sent.waiters.iter().all(Option::is_none) {
             forwards.sent.remove(&nonce.1);
         }
+        forwards.acknowledge(turn.now, nonce.1, is_urgent);
         if let ForwardOutcome::Placed { index, digest, at, .. } = outcome
             && index > forwards.applied
         {
@@ -244,19 +270,28 @@ impl Replica {
         }
         // Refused, placed at an index with another batch, or executed here before its index was known. In the last case
         // the reply is no longer here, but the session remembers it.
-        forwards.waiting -= waiters.len();
-        waiters.into_iter().for_each(|(_, waiter)| refuse(turn, waiter, Refusal::Deposed { leader }));
+        let refusal = match outcome {
+            ForwardOutcome::Overloaded { retry_after, .. } => Refusal::Overloaded { retry_after },
+            _ => Refusal::Deposed { leader },
+        };
+        for (_, waiter) in waiters {
+            forwards.finish(&waiter);
+            refuse(turn, waiter, refusal.clone());
+        }
     }
 
     /// The clients that wait for the batch executed at `index`, each with the position of its command. Clients whose
     /// command is not at the reported position are refused: their outcome is unknown.
     pub fn take_placed(&mut self, turn: &mut Turn, index: Index) -> Vec<(usize, Waiter)> {
         self.forwards.applied = index;
+        if self.log.committed(index).is_some_and(Batch::is_large) {
+            self.moved = Some(turn.now);
+        }
         if self.forwards.placed.is_empty() {
             return Vec::new();
         }
         let Some(placed) = self.forwards.placed.remove(&index) else { return Vec::new() };
-        self.forwards.waiting -= placed.waiters.len();
+        placed.waiters.iter().for_each(|(_, waiter)| self.forwards.finish(waiter));
         let batch = self.log.committed(index).expect("executed entries are committed");
         let leader = self.following.filter(|leader| *leader != self.me);
         let commands: Vec<_> = batch.commands().collect();
@@ -270,36 +305,52 @@ impl Replica {
 
     // ---- The leader.
 
-    /// Queues the commands that a follower forwards, or refuses all of them.
-    pub(super) fn forward_asked(&mut self, turn: &mut Turn, from: NodeId, nonce: (Incarnation, u64), batch: &Batch) {
-        let leads = matches!(&self.role, Role::Leader(leader) if leader.successor.is_none() && !leader.stalls);
-        if !leads || self.is_at_length() || self.requests.is_full(&self.options, batch.len()) {
-            let outcome = ForwardOutcome::Refused { count: batch.len() as u32 };
-            return turn.send(NodeSet::only(from), PeerMessage::Forwarded { nonce, outcome });
-        }
+    /// Submits the commands that a follower forwards, unless this node does not lead their view or has seen them.
+    pub(super) fn forward_asked(
+        &mut self,
+        turn: &mut Turn,
+        from: NodeId,
+        nonce: (Incarnation, u64),
+        batch: &Batch,
+        terms: &ForwardTerms,
+    ) {
+        let tell = |turn: &mut Turn, outcome| turn.send(NodeSet::only(from), PeerMessage::Forwarded { nonce, outcome });
+        let latest = match &mut self.role {
+            Role::Leader(leader) if leader.view == terms.view && terms.timeouts.len() == batch.len() => {
+                Some(leader.forwarded.entry((from, terms.is_urgent)).or_insert((Incarnation(0), 0)))
+            }
+            _ => None,
+        };
+        let Some(latest) = latest.filter(|latest| **latest < nonce) else {
+            return tell(turn, ForwardOutcome::Refused { first: 0, count: batch.len() as u32 });
+        };
+        *latest = nonce;
         turn.note(Note::ForwardTaken { from, commands: batch.len() as u32 });
-        for (place, command) in (0..).zip(batch.owned_commands()) {
-            let waiter = Waiter::Forwarder { node: from, nonce, place };
-            self.requests.enqueue(turn.now, &self.options, waiter, &command);
+        if batch.is_large() || self.requests.backlog.is_standing(turn.now) {
+            tell(turn, ForwardOutcome::Received);
+        }
+        for ((place, command), timeout) in (0..).zip(batch.owned_commands()).zip(&terms.timeouts) {
+            let waiter = Waiter::Forwarder { node: from, nonce, place, write: command.write() };
+            let deadline = turn.now + Span::millis(u64::from(*timeout));
+            self.submit(turn, Request { waiter, command, deadline, is_urgent: terms.is_urgent });
         }
     }
 }
 
-/// Reports index and position to the followers that forwarded commands of the batch at `index`. `waiters` has one entry
-/// for each command.
+/// Reports index and position to the followers that forwarded commands of a batch. `waiters` has one entry for each
+/// command from position `at` on.
+#[inline]
 pub(super) fn tell_places<'a>(
     turn: &mut Turn,
-    index: Index,
-    digest: Digest,
+    (index, digest): (Index, Digest),
+    mut at: u32,
     waiters: impl Iterator<Item = &'a Waiter>,
 ) {
     let mut waiters = waiters.peekable();
-    let mut at = 0;
     while let Some(waiter) = waiters.next() {
         let mut count = 1;
-        if let Waiter::Forwarder { node, nonce, place: first } = *waiter {
-            let next = |count| Waiter::Forwarder { node, nonce, place: first + count };
-            while waiters.next_if(|waiter| **waiter == next(count)).is_some() {
+        if let Waiter::Forwarder { node, nonce, place: first, .. } = *waiter {
+            while waiters.next_if(|next| next.forwarded_as() == Some((node, nonce, first + count))).is_some() {
                 count += 1;
             }
             let outcome = ForwardOutcome::Placed { index, digest, at, first, count };
@@ -309,10 +360,29 @@ pub(super) fn tell_places<'a>(
     }
 }
 
+/// Reports to a follower that the command at `place` of its message is refused. Neighbours share one answer.
+pub(super) fn tell_refusal(turn: &mut Turn, node: NodeId, nonce: (Incarnation, u64), place: u32, refusal: &Refusal) {
+    let outcome = |first, count| match *refusal {
+        Refusal::Overloaded { retry_after } => ForwardOutcome::Overloaded { first, count, retry_after },
+        _ => ForwardOutcome::Refused { first, count },
+    };
+    let to = NodeSet::only(node);
+    if let Some(Output::Send { to: last_to, message: PeerMessage::Forwarded { nonce: last_nonce, outcome: last } }) =
+        turn.out.iter_mut().rev().take(REFUSALS_MERGED).find(|output| !matches!(output, Output::Note(_)))
+        && let (first, count) = last.range()
+        && (*last_to, *last_nonce, first + count) == (to, nonce, place as usize)
+        && *last == outcome(first as u32, count as u32)
+    {
+        *last = outcome(first as u32, count as u32 + 1);
+    } else {
+        turn.send(to, PeerMessage::Forwarded { nonce, outcome: outcome(place, 1) });
+    }
+}
+
 /// The follower that forwarded the command, if batches of different origins must be kept apart.
 pub(super) fn origin_of(options: &Options, waiter: Waiter) -> Option<NodeId> {
     match options.delegate {
-        Delegate::Forwarder => waiter.forwarder(),
+        Delegate::Forwarder => waiter.forwarded_as().map(|(node, ..)| node),
         Delegate::None | Delegate::Rotate(_) => None,
     }
 }

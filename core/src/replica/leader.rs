@@ -14,7 +14,8 @@ use super::{
 };
 use crate::{
     batch::{Batch, Stamp},
-    ids::{Index, NodeId, View},
+    ids::{Incarnation, Index, NodeId, View},
+    send_window::SendWindow,
     time::{Span, Time},
 };
 use alloc::collections::{BTreeMap, VecDeque};
@@ -50,6 +51,10 @@ pub(super) struct Leader {
     /// Number of the last heartbeat sent.
     pub(super) round: u64,
     pub(super) acks: BTreeMap<NodeId, Ack>,
+    /// The large batches in flight to each follower, by index.
+    pub(super) inflights: BTreeMap<NodeId, SendWindow>,
+    /// The latest `Forward` of each follower, for ordinary and for urgent commands.
+    pub(super) forwarded: BTreeMap<(NodeId, bool), (Incarnation, u64)>,
     /// Latency of the peers. Tracked only if the options give a choice of peers to ask.
     pub(super) latency: PeerLatency,
     /// Decides whether to ask only a quorum of peers, for `thrifty = auto`.
@@ -81,6 +86,9 @@ pub(super) struct Leader {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Ack {
     pub(super) round: u64,
+    /// When it arrived.
+    pub(super) received: Time,
+    /// When the follower was last heard: by it, or by bulk data that moved after it.
     pub(super) at: Time,
     /// Whether it waits for a snapshot of the state, so that it could not lead.
     pub(super) lacks_state: bool,
@@ -97,6 +105,8 @@ impl Leader {
             since: now,
             round: 0,
             acks: BTreeMap::new(),
+            inflights: BTreeMap::new(),
+            forwarded: BTreeMap::new(),
             latency: PeerLatency::default(),
             adaptive_thrifty: AdaptiveThrifty::default(),
             delegated: 0,
@@ -118,6 +128,14 @@ impl Leader {
         let [_, last] = self.samples;
         if last.is_none_or(|(_, at)| now.since(at) >= least) {
             self.samples = [last, Some((commit_index, now))];
+        }
+    }
+
+    /// Records that `peer` has answered the proposal at `index`, so that no earlier batch is in flight to it.
+    #[inline]
+    pub(super) fn acknowledge(&mut self, now: Time, peer: NodeId, index: Index) {
+        if let Some(window) = self.inflights.get_mut(&peer) {
+            window.acknowledge(now, index.0);
         }
     }
 

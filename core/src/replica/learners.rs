@@ -30,6 +30,10 @@ use crate::{
 };
 use alloc::{boxed::Box, collections::BTreeMap};
 
+/// A learner counts as lagging for this many election timeouts after its last request for old entries, so that it stays
+/// up to date until it gets its vote.
+const LAG_MEMORY: u64 = 8;
+
 impl Replica {
     /// Reports this replica's standing on all links at which one end has no vote.
     pub(super) fn report_standing(&mut self, turn: &mut Turn) {
@@ -58,6 +62,13 @@ impl Replica {
             self.fetch_if_missing(turn, from);
         }
         self.links.record(from, standing, turn.now);
+    }
+
+    /// Whether a learner has lately asked for old entries or for a snapshot.
+    #[inline]
+    pub(super) fn has_lagging_learner(&self, now: Time) -> bool {
+        let lately = now - self.options.election_timeout.times(LAG_MEMORY);
+        self.links.learner_ids().iter().any(|id| self.links.lagged(id) > lately)
     }
 
     /// Stops a removed member an election timeout after the new voters can do without it. Meanwhile it refers its

@@ -397,6 +397,7 @@ impl Replica {
         }
         // The peer may have restarted.
         self.links.unlink(peer, turn.now);
+        self.transfers.remove(&peer);
         if up {
             self.links.up.insert(peer);
             if speaks {

@@ -226,6 +226,11 @@ impl Log {
         batch
     }
 
+    /// The batch at `index`, if it has this digest.
+    pub fn find(&self, index: Index, digest: Digest) -> Option<&Batch> {
+        self.at(index).accepted.as_ref().map(|(_, batch)| batch).filter(|batch| batch.digest() == digest)
+    }
+
     /// The committed batch at `index`, if it is here.
     pub fn committed(&self, index: Index) -> Option<&Batch> {
         let entry = self.at(index);
@@ -327,13 +332,27 @@ impl Log {
             && let Some(digest) = self.compacted.get(place as usize)
         {
             let unknown = Some(Unknown { view: View::ZERO, digest: *digest, committed: true });
-            return Some(PromiseEntry { index, accepted: None, committed: false, unknown, certain: true });
+            return Some(PromiseEntry {
+                index,
+                accepted: None,
+                omitted: None,
+                committed: false,
+                unknown,
+                certain: true,
+            });
         }
         let Entry { accepted, committed, unknown, certain } = self.at(index).clone();
         if accepted.is_none() && unknown.is_none() {
             return None;
         }
-        Some(PromiseEntry { index, accepted, committed, unknown: unknown.map(|unknown| *unknown), certain })
+        Some(PromiseEntry {
+            index,
+            accepted,
+            omitted: None,
+            committed,
+            unknown: unknown.map(|unknown| *unknown),
+            certain,
+        })
     }
 
     /// Marks every entry complete, because the repair of the log is finished.

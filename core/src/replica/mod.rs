@@ -9,11 +9,13 @@
 //! | --- | --- | --- |
 //! | `links` | `Hello`, `Refused`, `Launched` | identify the peer and its disk; found the cluster |
 //! | `view_change` | `PreVote`, `Prepare`, `Promise`, `Reject` | leader election: pre-vote and phase 1 |
-//! | `request_queue`, `proposing` | client requests | batch commands, propose them within the window |
+//! | `omitted` | `BatchesAsk`, `Batches` | a candidate fetches the batches that promises name by digest |
+//! | `admission`, `request_queue`, `proposing` | client requests | admit and batch commands, propose them within the window |
 //! | `forwarding` | `Forward`, `Forwarded` | pass commands from a follower's clients to the leader |
-//! | `replication` | `Accept`, `Accepted` | phase 2: store a batch at a phase 2 quorum |
+//! | `replication` | `Accept`, `AcceptDigest`, `Missing`, `Accepted` | phase 2: store a batch at a phase 2 quorum |
 //! | `delegation` | `Delegate` | let a delegate run phase 2 for the leader; choose which peers to ask |
 //! | `commit` | `Chosen`, `Fetch`, `Entries` | advance the commit index and fetch missing batches |
+//! | `congestion` | `Probe`, `ProbeAck` | tell a slow link from a lost message |
 //! | `snapshot` | `SnapshotAsk`, `SnapshotOffer`, `SnapshotAck`, `SnapshotChunk` | send a snapshot to a replica that needs compacted entries |
 //! | `transfer` | `Transfer`, `Released` | leadership transfer |
 //! | `reads` | `Heartbeat`, `HeartbeatAck` | heartbeats, and linearizable reads at the leader |
@@ -45,10 +47,12 @@
 //! journal reports when it is.
 
 mod adaptive_thrifty;
+pub mod admission;
 mod batch_delay;
 mod changes;
 pub mod choice;
 mod commit;
+mod congestion;
 mod delegation;
 mod divergence;
 mod epochs;
@@ -59,6 +63,7 @@ mod learners;
 mod lease;
 mod links;
 pub mod log;
+mod omitted;
 mod pending_reads;
 mod proposing;
 mod quorum_read;
@@ -74,17 +79,19 @@ mod view_change;
 mod window;
 
 use crate::{
+    batch::Batch,
     configuration::{Configuration, ConfigurationHistory, Stretch},
     ids::{ClusterId, Incarnation, Index, NodeId, NodeSet, View},
     interface::{Fault, Ignored, Note, StepDown},
     journal::{Record, Recovered, Ticket},
     level,
-    message::{Launch, PeerMessage, Refusal},
+    message::{Launch, PeerMessage, Refusal, RequestKey},
     options::{NodeConfig, Options},
     time::{Span, Time},
 };
 use alloc::{boxed::Box, collections::BTreeMap};
 use commit::{Incomplete, Learner};
+use congestion::Transfers;
 use delegation::Delegations;
 use divergence::Checkpoints;
 use epochs::Epochs;
@@ -97,7 +104,7 @@ use quorum_read::QuorumReads;
 use rand_chacha::{ChaCha8Rng, rand_core::RngCore};
 use read_index::ReadIndexRequests;
 use reads::Reads;
-use request_queue::RequestQueue;
+use request_queue::{Executed, RequestQueue};
 use snapshot::Snapshots;
 use timers::{Timer, Timers};
 use transfer::Handover;
@@ -142,6 +149,17 @@ pub struct Replica {
     contact: Time,
     /// When the link to the leader broke, if it has not been heard since.
     parted: Option<Time>,
+    /// Until when bytes from that leader count as contact.
+    trusted_until: Time,
+    transfers: Transfers,
+    /// When bulk data last moved on any link, or a large batch was executed.
+    moved: Option<Time>,
+    /// Omitted batches that candidacies have fetched since a leader was last heard.
+    fetched: BTreeMap<Index, Batch>,
+    /// Number of this node's candidacies that timed out since then.
+    timeouts: u32,
+    /// Whether it has left an election to members that lack fewer batches since then.
+    has_deferred: bool,
     progress: Progress,
     timers: Timers,
     /// When the election timer was last reset.
@@ -196,10 +214,10 @@ impl Replica {
             links: Links::new(config, &identity, &stretch),
             learner: Learner::new(recovered.commit_index.max(stretch.first.minus(1))),
             delegations: Delegations::default(),
-            forwards: Forwards::default(),
+            forwards: Forwards::new(&options),
             handover: None,
             incomplete: recovered.loss.then(Incomplete::default),
-            requests: RequestQueue::default(),
+            requests: RequestQueue::new(&options),
             reads: Reads::default(),
             quorum_reads: QuorumReads::default(),
             index_requests: ReadIndexRequests::default(),
@@ -209,6 +227,12 @@ impl Replica {
             following: None,
             contact: Time::ZERO,
             parted: None,
+            trusted_until: Time::ZERO,
+            transfers: Transfers::new(),
+            moved: None,
+            fetched: BTreeMap::new(),
+            timeouts: 0,
+            has_deferred: false,
             progress: Progress::new(now),
             timers,
             quiet_since: now,
@@ -245,8 +269,13 @@ impl Replica {
         if self.is_ahead(&message) || !self.counts(from, &message) {
             return self.hear_aside(turn, from, &message);
         }
+        self.dispatch(turn, from, message);
+    }
+
+    #[inline(always)]
+    fn dispatch(&mut self, turn: &mut Turn, from: NodeId, message: PeerMessage) {
         match message {
-            PeerMessage::Hello(_) | PeerMessage::Refused { .. } => unreachable!("handled above"),
+            PeerMessage::Hello(_) | PeerMessage::Refused { .. } => unreachable!("the caller handles these"),
             PeerMessage::Launched(launch) => self.launched(turn, from, launch),
             PeerMessage::Standing(standing) => self.standing_received(turn, from, standing),
             PeerMessage::PreVote { view } => self.pre_vote_asked(turn, from, view),
@@ -255,10 +284,14 @@ impl Replica {
             }
             PeerMessage::Prepare { view, from: first } => self.prepare(turn, from, view, first),
             PeerMessage::Promise(promise) => self.promise_received(turn, from, *promise),
+            PeerMessage::BatchesAsk { view, wanted } => self.batches_asked(turn, from, view, &wanted),
+            PeerMessage::Batches { batches } => self.batches_received(turn, from, batches),
             PeerMessage::Reject { view, promised } => self.rejected(turn, view, promised),
             PeerMessage::Accept { view, index, batch, commit_index, coordinator } => {
                 self.accept(turn, from, replication::Accept { view, index, batch, commit_index, coordinator });
             }
+            PeerMessage::AcceptDigest(accept) => self.accept_digest(turn, from, *accept),
+            PeerMessage::Missing { view, index, attempt } => self.missing(turn, from, view, index, attempt),
             PeerMessage::Accepted { view, index, digest, incarnation } => {
                 if self.links.incarnation(from).is_some_and(|known| incarnation > known) {
                     self.links.doubt(from);
@@ -281,7 +314,9 @@ impl Replica {
             PeerMessage::Delegate { view, index, batch, commit_index } => {
                 self.delegated(turn, from, delegation::Proposal { view, index, batch, commit_index });
             }
-            PeerMessage::Forward { nonce, batch } => self.forward_asked(turn, from, nonce, &batch),
+            PeerMessage::Probe(probe) => turn.send(NodeSet::only(from), PeerMessage::ProbeAck(probe)),
+            PeerMessage::ProbeAck(probe) => self.probe_acked(turn, from, probe),
+            PeerMessage::Forward { nonce, batch, terms } => self.forward_asked(turn, from, nonce, &batch, &terms),
             PeerMessage::Forwarded { nonce, outcome } => self.forwarded(turn, from, nonce, outcome),
             PeerMessage::HighWaterAsk { nonce } => self.high_water_asked(turn, from, nonce),
             PeerMessage::HighWater { nonce, high, commit_index, view } => {
@@ -347,10 +382,10 @@ impl Replica {
 
     /// Ends one iteration of the driver's loop: proposes queued requests, starts a round that confirms waiting reads,
     /// and records the commit index if the journal is about to sync anyway.
-    pub fn end_turn(&mut self, turn: &mut Turn, next_expiry: Option<Time>) {
+    pub fn end_turn(&mut self, turn: &mut Turn, next_expiry: Option<Time>, has_executed: Executed) {
         self.forward_gathered(turn);
         self.request_read_index(turn);
-        self.propose_ready(turn, next_expiry);
+        self.propose_ready(turn, next_expiry, has_executed);
         self.confirm_reads(turn);
         if self.wants_high_water() {
             self.begin_quorum_reads(turn);
@@ -365,7 +400,7 @@ impl Replica {
     pub fn wants_turn(&self, now: Time, next_expiry: Option<Time>) -> bool {
         self.wants_proposal(now, next_expiry)
             || self.wants_confirm()
-            || self.wants_forward()
+            || self.forwards.wants_to_send(now)
             || self.wants_high_water()
             || self.wants_read_index()
     }
@@ -423,7 +458,17 @@ impl Replica {
 
     /// Number of commands that wait to be proposed.
     pub fn queued(&self) -> usize {
-        self.requests.queued()
+        self.requests.backlog.len()
+    }
+
+    /// Bytes of the commands that wait to be proposed or forwarded.
+    pub fn queued_bytes(&self) -> usize {
+        self.requests.backlog.bytes() + self.forwards.backlog.bytes()
+    }
+
+    /// Whether a write is queued, proposed or forwarded here, so that an answer will follow.
+    pub fn is_pending(&self, request: RequestKey) -> bool {
+        self.requests.backlog.has(request) || self.forwards.backlog.has(request)
     }
 
     /// Whether the log is incomplete: recovery could not identify every lost record, and repair is not finished.
@@ -509,6 +554,8 @@ impl Replica {
         if let Some(leader) = leader {
             self.following = Some(leader);
             (self.contact, self.parted) = (turn.now, None);
+            self.trusted_until = turn.now + self.grace();
+            self.end_election();
         }
         if news || leader.is_some() {
             if !matches!(self.role, Role::Follower) {
@@ -528,7 +575,7 @@ impl Replica {
         turn.note(Note::Promised { view });
         self.delegations.clear();
         self.following = None;
-        self.forwards.refuse_all(turn, None);
+        self.forwards.refuse_all(turn, &self.options, None);
         self.index_requests.refuse_all(turn, None);
     }
 
@@ -567,15 +614,25 @@ impl Replica {
         assert!(matches!(self.role, Role::Candidate(_)), "only a candidate comes to lead");
         self.following = Some(self.me);
         self.role = Role::Leader(Box::new(leader));
+        self.end_election();
         self.compare_anew();
+    }
+
+    /// Forgets the attempts to elect a leader, because there is one.
+    #[inline]
+    fn end_election(&mut self) {
+        (self.timeouts, self.has_deferred) = (0, false);
+        if !self.fetched.is_empty() {
+            self.fetched.clear();
+        }
     }
 
     /// Refuses every client and peer that waits for this node as the leader.
     fn refuse_waiting(&mut self, turn: &mut Turn) {
         let leader = self.following.filter(|leader| *leader != self.me);
-        self.requests.refuse_all(turn, leader);
+        self.requests.refuse_all(turn, &self.options, leader);
         self.reads.refuse_all(turn, leader);
-        self.forwards.refuse_all(turn, leader);
+        self.forwards.refuse_all(turn, &self.options, leader);
         self.index_requests.refuse_all(turn, leader);
         self.index_requests.dismiss(turn);
     }

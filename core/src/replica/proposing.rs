@@ -14,12 +14,14 @@
 
 use super::{
     Replica, Role,
+    admission::Waiter,
+    admission::{Request, refuse},
     leader::Leader,
-    request_queue::{Waiter, refuse},
+    request_queue::{Cut, Executed},
     turn::Turn,
 };
 use crate::{
-    batch::{Batch, BatchBuilder, Command},
+    batch::{Batch, BatchBuilder},
     ids::{ConnectionId, Digest, Index},
     interface::Note,
     level,
@@ -44,24 +46,28 @@ enum Next {
 
 impl Replica {
     /// Queues a client's command if this node leads; otherwise forwards or refuses it.
-    pub fn submit(&mut self, turn: &mut Turn, waiter: Waiter, command: &Command) {
+    pub fn submit(&mut self, turn: &mut Turn, request: Request) {
+        let waiter = request.waiter;
         let Role::Leader(leader) = &self.role else {
-            if !self.forward(turn, waiter, command) {
+            if let Some(request) = self.forward(turn, request) {
                 let refusal = if self.is_running() { self.not_leader() } else { Refusal::NotReady };
-                refuse(turn, waiter, refusal);
+                refuse(turn, request.waiter, refusal);
             }
             return;
         };
+        if self.requests.take_over(turn, self.me, &request) {
+            return;
+        }
         if leader.successor.is_some() {
             return refuse(turn, waiter, Refusal::NotLeader { leader: leader.successor });
         }
         if leader.stalls {
             return refuse(turn, waiter, Refusal::NoStorage);
         }
-        if self.requests.is_full(&self.options, 1) || self.is_at_length() {
-            return refuse(turn, waiter, Refusal::Overloaded);
+        if self.is_at_length() {
+            return refuse(turn, waiter, Refusal::OVERLOADED);
         }
-        self.requests.enqueue(turn.now, &self.options, waiter, command);
+        self.requests.enqueue(turn, &self.options, request);
     }
 
     /// Drops the requests of a closed connection that are not proposed yet. Nobody would receive their results, and the
@@ -93,27 +99,32 @@ impl Replica {
             Some(Next::Gap)
         } else if leader.change.is_some() {
             Some(Next::Change)
-        } else if self.requests.is_ripe(&self.options, now, leader.is_gathering(self.me)) {
+        } else if self.batch_at(leader, now).is_some_and(|at| at <= now) {
             Some(Next::Queued)
         } else {
             tick_due().then_some(Next::Tick)
         }
     }
 
+    /// When the next batch of commands is ready, if only time is missing.
+    #[inline]
+    fn batch_at(&self, leader: &Leader, now: Time) -> Option<Time> {
+        self.requests.ripe_at(&self.options, now, leader.is_gathering(self.me))
+    }
+
     /// When the next proposal becomes ready, if only time is missing. While the window is full, no timer makes a
     /// proposal possible, only an acceptance does.
-    pub(super) fn proposal_at(&self, next_expiry: Option<Time>) -> Option<Time> {
+    pub(super) fn proposal_at(&self, now: Time, next_expiry: Option<Time>) -> Option<Time> {
         let Role::Leader(leader) = &self.role else { return None };
         if !leader.opened || !self.has_room() {
             return None;
         }
-        let waits = self.requests.queued() > 0 && !leader.is_gathering(self.me);
-        let batch = waits.then(|| self.requests.grown_at(&self.options));
-        leader.tick_at(next_expiry).into_iter().chain(batch).min()
+        Time::earlier(leader.tick_at(next_expiry), self.batch_at(leader, now))
     }
 
     /// Proposes everything that is ready, as far as the window allows.
-    pub(super) fn propose_ready(&mut self, turn: &mut Turn, next_expiry: Option<Time>) {
+    pub(super) fn propose_ready(&mut self, turn: &mut Turn, next_expiry: Option<Time>, has_executed: Executed) {
+        self.requests.backlog.expire_first(turn);
         while let Some(next) = self.next_proposal(turn.now, next_expiry) {
             match next {
                 Next::Gap => self.propose(turn, Batch::noop(), false, None),
@@ -121,7 +132,7 @@ impl Replica {
                     let change = self.role.leader_mut().change.take().expect("just seen");
                     self.propose(turn, change, false, None);
                 }
-                Next::Queued => self.propose_queued(turn),
+                Next::Queued => self.propose_queued(turn, has_executed),
                 Next::Tick => {
                     let leader = self.role.leader_mut();
                     let tick = BatchBuilder::default().finish(leader.stamp(turn.now));
@@ -131,11 +142,11 @@ impl Replica {
         }
     }
 
-    fn propose_queued(&mut self, turn: &mut Turn) {
+    fn propose_queued(&mut self, turn: &mut Turn, has_executed: Executed) {
+        let has_learner = self.has_lagging_learner(turn.now);
         let leader = self.role.leader_mut();
-        let stamp = leader.stamp(turn.now);
-        let index = leader.window.next();
-        let (batch, origin) = self.requests.cut(turn, stamp, index);
+        let cut = Cut { index: leader.window.next(), stamp: leader.stamp(turn.now), has_executed, has_learner };
+        let (batch, origin) = self.requests.cut(turn, &self.options, &cut);
         self.propose(turn, batch, false, origin);
     }
 

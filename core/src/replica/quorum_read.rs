@@ -67,7 +67,7 @@ impl Replica {
             return refuse(turn, &read, Refusal::NotReady);
         }
         if self.has_no_room_for(&read, self.quorum_reads.len()) {
-            return refuse(turn, &read, Refusal::Overloaded);
+            return refuse(turn, &read, Refusal::OVERLOADED);
         }
         self.quorum_reads.push(read);
     }

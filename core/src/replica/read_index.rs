@@ -140,7 +140,7 @@ impl Replica {
             return Some(read);
         }
         if self.has_no_room_for(&read, self.index_requests.reads.len()) {
-            refuse(turn, &read, Refusal::Overloaded);
+            refuse(turn, &read, Refusal::OVERLOADED);
         } else {
             self.index_requests.reads.push(read);
         }

@@ -126,7 +126,7 @@ impl Replica {
             };
         }
         if self.has_no_room_for(&read, self.reads.len()) {
-            return refuse(turn, &read, Refusal::Overloaded);
+            return refuse(turn, &read, Refusal::OVERLOADED);
         }
         match self.leased(turn) {
             Some(index) => {
@@ -301,6 +301,7 @@ impl Replica {
         }
         let ack = leader.acks.entry(from).or_default();
         ack.round = ack.round.max(round);
+        ack.received = turn.now;
         (ack.at, ack.lacks_state) = (turn.now, incomplete_until == Some(Index::ZERO));
         leader.latency.answered(from, round, turn.now);
         leader.fill_until(incomplete_until.map(|until| until.min(furthest)));

@@ -7,6 +7,15 @@
 //! acceptance counts only once durable, like every other; if the leader crashes before that, its view is never led
 //! again.
 //!
+//! # Large batches
+//! A [large](crate::batch::LARGE) batch is repeated by its digest (`AcceptDigest`), and so is one that a new leader has
+//! recovered. A member that holds a batch with that digest at that index accepts it, exactly as if it had been sent:
+//! the digest identifies the batch everywhere in this protocol. Any other member answers `Missing`, and gets the batch.
+//! The question travels behind the earlier copies, so a copy is sent again only if it was lost.
+//!
+//! A follower that is a whole [send window](crate::send_window) behind the quorum gets digests too. So the leader's
+//! queue for it stays short, and it can vote soon if it is needed. It fetches the batches that were chosen without it.
+//!
 //! This file covers the leader that runs phase 2 itself. [`super::delegation`] covers delegates and the choice
 //! between them.
 
@@ -21,17 +30,20 @@ use crate::{
     ids::{Digest, Index, NodeId, NodeSet, View},
     interface::{Fault, Ignored, Learned, Note},
     journal::Record,
-    message::PeerMessage,
+    message::{AcceptDigest, PeerMessage},
     options::{Options, Thrifty},
+    send_window::SendWindow,
     time::{Span, Time},
 };
-use alloc::vec::Vec;
+use alloc::{boxed::Box, vec::Vec};
 
 /// Maximum number of proposals repeated at once. The oldest come first; the others are repeated later.
 pub(super) const RESEND_MAX: usize = 16;
 /// The retry interval doubles up to this many times, but not beyond an election timeout: a follower that hears
 /// heartbeats must not wait longer than that for the entries.
 const BACKOFF_MAX: u32 = 4;
+/// The most bytes of large batches in flight to a follower that is behind the quorum.
+const INFLIGHT_MAX: u64 = 32 << 20;
 
 /// Whether a message last sent at `sent`, and repeated `resent` times, is due again. The first repetition comes after
 /// `patience`.
@@ -48,6 +60,22 @@ pub(super) struct Accept {
     pub(super) batch: Batch,
     pub(super) commit_index: Index,
     pub(super) coordinator: NodeId,
+}
+
+impl Accept {
+    fn message(self) -> PeerMessage {
+        let Accept { view, index, batch, commit_index, coordinator } = self;
+        PeerMessage::Accept { view, index, batch, commit_index, coordinator }
+    }
+
+    /// The message for receivers that may have the batch. `attempt` is the number of repetitions.
+    pub(super) fn repetition(self, attempt: u32) -> PeerMessage {
+        if !self.batch.is_large() {
+            return self.message();
+        }
+        let Accept { view, index, batch, commit_index, .. } = self;
+        PeerMessage::AcceptDigest(Box::new(AcceptDigest { view, index, digest: batch.digest(), commit_index, attempt }))
+    }
 }
 
 impl Replica {
@@ -83,10 +111,14 @@ impl Replica {
         turn.note(Note::Proposed { view, index, digest, recovered });
         if coordinates {
             let acceptors = asked.unwrap_or(self.others());
-            turn.send_with(acceptors, || {
-                let batch = batch.clone();
-                PeerMessage::Accept { view, index, batch, commit_index, coordinator }
-            });
+            let whole = match batch.is_large() {
+                true if recovered => NodeSet::EMPTY,
+                true => self.reserve_inflight(turn.now, acceptors, index, &batch),
+                false => acceptors,
+            };
+            let accept = || Accept { view, index, batch: batch.clone(), commit_index, coordinator };
+            turn.send_with(whole, || accept().message());
+            turn.send_with(acceptors.difference(whole), || accept().repetition(0));
         } else {
             turn.send(
                 NodeSet::only(coordinator),
@@ -99,11 +131,45 @@ impl Replica {
         self.store(turn, view, index, batch, coordinator);
     }
 
+    /// The `acceptors` that have room for a large batch. It is in flight to them from now on.
+    fn reserve_inflight(&mut self, now: Time, acceptors: NodeSet, index: Index, batch: &Batch) -> NodeSet {
+        let (bytes, timeout) = (batch.bytes().len() as u64, self.options.election_timeout);
+        let (commit_index, inflights) = (self.log.commit_index(), &mut self.role.leader_mut().inflights);
+        let has_room = |peer: &NodeId| {
+            let new = || SendWindow::new(Span(timeout.0 / 2), timeout, INFLIGHT_MAX);
+            let window = inflights.entry(*peer).or_insert_with(new);
+            let is_behind = window.oldest().is_some_and(|oldest| oldest <= commit_index.0);
+            let has_room = !is_behind || window.in_flight() < window.capacity();
+            if has_room {
+                window.send(now, index.0, bytes);
+            }
+            has_room
+        };
+        acceptors.iter().filter(has_room).collect()
+    }
+
+    /// Handles the answer of a member that lacks the batch of a proposal.
+    pub(super) fn missing(&mut self, turn: &mut Turn, from: NodeId, view: View, index: Index, attempt: u32) {
+        let commit_index = self.proposal_commit_index();
+        let leader = match &mut self.role {
+            Role::Leader(leader) if leader.view == view => leader,
+            _ => return self.delegated_missing(turn, from, view, index, attempt),
+        };
+        leader.acknowledge(turn.now, from, index);
+        let slot = leader.window.get_mut(index).filter(|slot| !slot.chosen && !slot.accepted.contains(from));
+        if !slot.is_some_and(|slot| slot.copies.grant(from, attempt, slot.resent)) {
+            return turn.ignore(Ignored::Duplicate);
+        }
+        let accept = Accept { view, index, batch: self.log.held(index).clone(), commit_index, coordinator: self.me };
+        turn.send(NodeSet::only(from), accept.message());
+    }
+
     pub(super) fn accepted(&mut self, turn: &mut Turn, from: NodeId, view: View, index: Index, digest: Digest) {
         let leader = match &mut self.role {
             Role::Leader(leader) if leader.view == view => leader,
             _ => return self.delegated_accepted(turn, from, view, index, digest),
         };
+        leader.acknowledge(turn.now, from, index);
         let Some(slot) = leader.window.get_mut(index) else {
             return turn.ignore(Ignored::NotProposed);
         };
@@ -164,8 +230,8 @@ impl Replica {
         }
         (slot.sent, slot.resent) = (turn.now, slot.resent + 1);
         turn.note(Note::Retransmitted { index });
-        let accept = PeerMessage::Accept { view: leader.view, index, batch, commit_index, coordinator: me };
-        turn.send(others.difference(slot.accepted), accept);
+        let accept = Accept { view: leader.view, index, batch, commit_index, coordinator: me };
+        turn.send(others.difference(slot.accepted), accept.repetition(slot.resent));
     }
 
     /// Moves a proposal from the delegate `late` to another one.
@@ -177,7 +243,8 @@ impl Replica {
         leader.latency.late_after(turn.now.since(slot.sent));
         leader.latency.suspect(late, turn.now, &self.options);
         let (view, tried) = (leader.view, leader.window.gives_up(index, late, turn.now));
-        let next = self.replacement(turn.now, tried);
+        // Another delegate would need another copy, and the first one may only be slow.
+        let next = if batch.is_large() { self.me } else { self.replacement(turn.now, tried) };
         turn.note(Note::Reassigned { index, from: late, to: next });
         let leader = self.role.leader_mut();
         leader.window.get_mut(index).expect("a late batch is in flight").coordinator = next;
@@ -207,6 +274,22 @@ impl Replica {
             self.store(turn, view, index, batch, coordinator);
             self.learn_from_accept(turn, view, index, commit_index);
         }
+    }
+
+    pub(super) fn accept_digest(&mut self, turn: &mut Turn, from: NodeId, accept: AcceptDigest) {
+        let AcceptDigest { view, index, digest, commit_index, attempt } = accept;
+        if !self.admits(turn, from, view, index, commit_index) {
+            return;
+        }
+        match self.log.find(index, digest) {
+            Some(batch) => self.store(turn, view, index, batch.clone(), from),
+            None => {
+                // Behind the earlier acceptances, so that the sender sees how far this disk has come.
+                let message = Box::new(PeerMessage::Missing { view, index, attempt });
+                self.withheld.push(turn.journal, || Effect::Send { to: from, message });
+            }
+        }
+        self.learn_from_accept(turn, view, index, commit_index);
     }
 
     /// Whether a proposal of `view` may be accepted now. `from` sent it.

@@ -86,6 +86,8 @@ struct Receiving {
     next: u64,
     /// Whether the next block has been requested.
     asked: bool,
+    /// When a block was last requested.
+    asked_at: Time,
     /// When a block last arrived, and how many requests since then were not answered.
     at: Time,
     stalls: u32,
@@ -125,13 +127,15 @@ impl Replica {
     /// Repeats the request for the next block, or for a snapshot.
     pub(super) fn retry_snapshot(&mut self, turn: &mut Turn) {
         let interval = self.retry_interval();
+        if let Some(Receiving { from, asked, asked_at, at, .. }) = self.snapshots.receiving
+            && (turn.now.since(at.max(asked_at)) < interval || asked && self.may_be_under_way(turn, from, asked_at))
+        {
+            return;
+        }
         if let Some(receiving) = &mut self.snapshots.receiving {
-            if turn.now.since(receiving.at) < interval {
-                return;
-            }
             // If a received block is still being written, the delay is this disk's, not the sender's.
             if receiving.asked {
-                receiving.stalls = receiving.stalls.saturating_add(1);
+                (receiving.stalls, receiving.asked_at) = (receiving.stalls.saturating_add(1), turn.now);
                 let (seal, next) = (receiving.seal, receiving.next);
                 turn.send(NodeSet::only(receiving.from), PeerMessage::SnapshotAck { seal, next });
             }
@@ -182,7 +186,8 @@ impl Replica {
                 self.begin_snapshot();
                 self.snapshots.arrived = VecDeque::from([Arrived::Begin]);
                 let at = turn.now;
-                self.snapshots.receiving = Some(Receiving { seal, from, next: 0, asked: false, at, stalls: 0 });
+                self.snapshots.receiving =
+                    Some(Receiving { seal, from, next: 0, asked: false, asked_at: at, at, stalls: 0 });
             }
         }
         let number = self.snapshots.receiving.as_ref().map_or(0, |receiving| receiving.next);
@@ -234,7 +239,7 @@ impl Replica {
         }
         let Some(receiving) = &mut self.snapshots.receiving else { return };
         if turn.journal.wants_block() && !receiving.asked && receiving.next < seal.blocks() {
-            receiving.asked = true;
+            (receiving.asked, receiving.asked_at) = (true, turn.now);
             let next = receiving.next;
             turn.send(NodeSet::only(receiving.from), PeerMessage::SnapshotAck { seal, next });
         }

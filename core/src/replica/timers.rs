@@ -84,6 +84,7 @@ impl Replica {
         if self.is_running() {
             self.retry_promises(turn);
             self.retry_late(turn);
+            self.requests.backlog.expire(turn);
             self.retry_forwards(turn);
             self.retry_snapshot(turn);
             self.retry_fetch(turn);
@@ -95,9 +96,9 @@ impl Replica {
     }
 
     /// The next time at which [`Replica::wake`] or [`Replica::end_turn`] has something to do.
-    pub fn deadline(&self, next_expiry: Option<Time>) -> Time {
+    pub fn deadline(&self, now: Time, next_expiry: Option<Time>) -> Time {
         // Asked after every step. This is quicker than the minimum of an iterator.
         let timer = Timer::ALL.into_iter().fold(Time::NEVER, |first, timer| first.min(self.due(timer)));
-        self.proposal_at(next_expiry).map_or(timer, |proposal| proposal.min(timer))
+        self.proposal_at(now, next_expiry).map_or(timer, |proposal| proposal.min(timer))
     }
 }

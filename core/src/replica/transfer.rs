@@ -62,7 +62,7 @@ impl Replica {
         leader.successor = Some(to);
         let until = turn.now + self.options.election_timeout;
         self.handover = Some(Handover { view: leader.view, until, waiter });
-        self.requests.refuse_queued(turn, Some(to));
+        self.requests.backlog.refuse_all(turn, Some(to));
     }
 
     // ---- Commanded by a client.

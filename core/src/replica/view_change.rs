@@ -52,6 +52,7 @@ use super::{
     jitter,
     leader::Leader,
     log::GAP_MAX,
+    omitted::Omitted,
     timers::Timer,
     turn::{Effect, Turn},
 };
@@ -71,9 +72,13 @@ use alloc::{
 use core::mem;
 
 /// Maximum number of entries in one chunk of a promise.
-const CHUNK_ENTRIES: usize = 128;
-/// Maximum payload bytes in one chunk, unless a single entry is larger.
-const CHUNK_BYTES: usize = 1 << 20;
+pub(super) const CHUNK_ENTRIES: usize = 128;
+/// Maximum payload bytes in one chunk. Further batches, and all large ones, are named by their digests, because a
+/// promise is repeated on a timer.
+const CHUNK_BYTES: usize = 4 << 10;
+
+/// The timeout of a candidacy doubles up to this many times.
+const BACKOFF_MAX: u32 = 3;
 
 /// A follower ignores a client's suggestion until its leader has missed this many heartbeats.
 const MISSED_HEARTBEATS: u64 = 3;
@@ -119,6 +124,7 @@ pub(super) struct Candidate {
     /// Everything up to here was known to be chosen before `Prepare` left.
     known: Index,
     answers: BTreeMap<NodeId, Answer>,
+    pub(super) omitted: Omitted,
 }
 
 impl Replica {
@@ -129,6 +135,7 @@ impl Replica {
     pub(super) fn election_due(&mut self, turn: &mut Turn) {
         if let Role::Candidate(_) = self.role {
             self.become_follower(turn, StepDown::TimedOut);
+            self.timeouts = (self.timeouts + 1).min(BACKOFF_MAX);
         }
         self.put_off_election(turn);
         // Clients must not be referred to a leader that has gone silent.
@@ -138,6 +145,10 @@ impl Replica {
             // This node has granted a lease that may still be relied on, so it cannot promise a view of its own. The
             // same heartbeat bound all followers: jitter keeps them from standing all at once.
             self.timers[Timer::Election] = bound + jitter(turn.rng, self.options.heartbeat);
+            return;
+        }
+        if self.is_far_behind(turn.now) && !mem::replace(&mut self.has_deferred, true) {
+            // It would have to fetch everything before it leads. Another member may lack less.
             return;
         }
         // With a stalled disk the view could not become durable, and without a state nothing could be executed.
@@ -191,6 +202,10 @@ impl Replica {
     pub(super) fn pre_vote_asked(&mut self, turn: &mut Turn, from: NodeId, view: View) {
         if view.node != from {
             return turn.ignore(Ignored::Impostor);
+        }
+        if self.following == Some(from) {
+            // It does not lead any more, whatever it still sends.
+            self.trusted_until = Time::ZERO;
         }
         let missing_leader = self.misses_leader(turn.now) && turn.now >= self.bound_until(from);
         let reply = PeerMessage::PreVoteReply { view, missing_leader, promised: self.promised };
@@ -273,9 +288,18 @@ impl Replica {
         self.reads.confirm_again();
         self.index_requests.confirm_again();
         let known = self.learner.known_commit_index(&self.log);
-        self.become_candidate(Candidate { view, durable: false, from, known, answers: BTreeMap::new() });
-        self.put_off_election(turn);
+        let (answers, omitted) = (BTreeMap::new(), Omitted::default());
+        self.become_candidate(Candidate { view, durable: false, from, known, answers, omitted });
+        self.extend_candidacy(turn);
         self.withheld.push(turn.journal, || Effect::Candidacy { view });
+    }
+
+    /// Restarts the timeout of the candidacy. It doubles with each one that timed out, so that elections end however
+    /// slow links and disks are.
+    pub(super) fn extend_candidacy(&mut self, turn: &mut Turn) {
+        self.put_off_election(turn);
+        let more = self.options.election_timeout.times((1 << self.timeouts) - 1);
+        self.timers[Timer::Election] = self.timers[Timer::Election] + more;
     }
 
     pub(super) fn candidacy_durable(&mut self, turn: &mut Turn, view: View) {
@@ -303,6 +327,7 @@ impl Replica {
                 turn.send(NodeSet::only(peer), PeerMessage::Prepare { view: candidate.view, from });
             }
         }
+        self.retry_omitted(turn);
     }
 
     pub(super) fn promise_received(&mut self, turn: &mut Turn, from: NodeId, promise: Promise) {
@@ -340,7 +365,7 @@ impl Replica {
             let prepare = PeerMessage::Prepare { view: promise.view, from: promise.to };
             turn.send(NodeSet::only(from), prepare);
             // A long promise may take more round trips than fit into an election timeout.
-            self.put_off_election(turn);
+            self.extend_candidacy(turn);
         }
     }
 
@@ -356,21 +381,25 @@ impl Replica {
         let complete: NodeSet = answers.iter().filter(|(_, answer)| answer.complete).map(|(node, _)| *node).collect();
         let end = answers.values().filter(|answer| answer.complete).map(|answer| answer.end).max().expect("own answer");
         let quorums = self.configuration.quorums();
-        let mut plan = VecDeque::new();
+        let (mut plan, mut wanted) = (VecDeque::new(), BTreeMap::new());
         let mut index = self.log.commit_index().next();
         while index < end {
             if !quorums.has_phase1_quorum(complete) {
                 return;
             }
-            match decide(index, quorums, known, &answers) {
+            match decide(index, quorums, known, &answers, self.fetched.get(&index)) {
                 Decision::Wait => return,
                 Decision::Install(node) => {
                     self.learner.hear_of(answers[&node].compacted_below);
                     return self.fetch_if_missing(turn, node);
                 }
+                Decision::Fetch(digest, holders) => _ = wanted.insert(index, (digest, holders)),
                 decision => plan.push_back((index, decision)),
             }
             index = index.next();
+        }
+        if !wanted.is_empty() {
+            return self.fetch_omitted(turn, wanted);
         }
         if quorums.has_phase1_quorum(complete) && tail_is_clear(quorums, &answers) {
             self.lead(turn, view, plan);
@@ -418,7 +447,9 @@ impl Replica {
                     self.keep_recovered(turn.now, &batch);
                 }
                 (index, Decision::Propose(batch)) => self.propose_recovered(turn, index, batch),
-                (_, Decision::Wait | Decision::Install(_)) => unreachable!("a plan has no open index"),
+                (_, Decision::Wait | Decision::Install(_) | Decision::Fetch(..)) => {
+                    unreachable!("a plan has no open index")
+                }
             }
         }
         let leader = self.role.leader_mut();
@@ -468,8 +499,10 @@ impl Replica {
         let mut bytes = 0;
         // Older indexes are covered by `compacted_below`.
         let mut to = from.max(self.log.first_reported()).min(end);
-        while to < end && entries.len() < CHUNK_ENTRIES && bytes < CHUNK_BYTES {
-            if let Some(entry) = self.log.promise_entry(to) {
+        while to < end && entries.len() < CHUNK_ENTRIES {
+            if let Some(mut entry) = self.log.promise_entry(to) {
+                let omitted = entry.accepted.take_if(|(_, batch)| batch.is_large() || bytes >= CHUNK_BYTES);
+                entry.omitted = omitted.map(|(view, batch)| (view, batch.digest()));
                 bytes += entry.accepted.as_ref().map_or(0, |(_, batch)| batch.bytes().len());
                 entries.push(entry);
             }

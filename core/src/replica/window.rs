@@ -4,7 +4,7 @@ use crate::{
     ids::{Digest, Index, NodeId, NodeSet},
     time::Time,
 };
-use alloc::collections::VecDeque;
+use alloc::{collections::VecDeque, vec::Vec};
 
 /// One proposal in flight.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,6 +25,25 @@ pub struct Assignment {
     pub sent: Time,
     /// How often the leader repeated it.
     pub resent: u32,
+    pub copies: Copies,
+}
+
+/// The members that got a large batch because they had answered `Missing`, each with the number of the last repetition
+/// before that.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Copies(Vec<(NodeId, u32)>);
+
+impl Copies {
+    /// Whether `peer` gets the batch for its `Missing` to repetition number `attempt`. It does not if that repetition
+    /// was ahead of the last copy on the link. `resent` is the number of repetitions so far.
+    pub fn grant(&mut self, peer: NodeId, attempt: u32, resent: u32) -> bool {
+        if self.0.iter().any(|(to, after)| *to == peer && attempt <= *after) {
+            return false;
+        }
+        self.0.retain(|(to, _)| *to != peer);
+        self.0.push((peer, resent));
+        true
+    }
 }
 
 impl Assignment {
@@ -68,6 +87,7 @@ impl Window {
             asked,
             sent: now,
             resent: 0,
+            copies: Copies::default(),
         });
     }
 

@@ -208,6 +208,13 @@ impl Service for Application {
         }
     }
 
+    fn is_urgent(&self, request: &[u8]) -> bool {
+        match self {
+            Application::Store(store) => store.is_urgent(request),
+            Application::Dummy(dummy) => dummy.is_urgent(request),
+        }
+    }
+
     fn watched_keys(&self, watch: &[u8]) -> Result<KeyRange, Objection> {
         match self {
             Application::Store(store) => store.watched_keys(watch),

@@ -156,6 +156,11 @@ pub trait Service {
     /// [`Access::Read`] it must not write, whatever the client claims.
     fn check(&self, access: Access, request: &[u8]) -> Result<(), Objection>;
 
+    /// Whether a write keeps something alive that would expire, such as a lease. Under overload it goes before others.
+    fn is_urgent(&self, _request: &[u8]) -> bool {
+        false
+    }
+
     /// The keys of a watch, or the reason why it is refused. A service without events refuses all.
     fn watched_keys(&self, _watch: &[u8]) -> Result<KeyRange, Objection> {
         Err(Objection::Invalid("this service has nothing to watch".to_string()))

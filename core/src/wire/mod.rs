@@ -23,13 +23,14 @@
 //! Every error ends a link. A receiver could skip a frame that it cannot decode, but versions are negotiated by
 //! `Hello`, so such a frame means a broken sender. New variants are only added at the end of a message enum.
 //!
-//! Not here, on purpose: compression, encryption (a driver may run the link over TLS), fragments (a sender splits its
-//! answers into messages below the limit), and resynchronisation after damage (the link is opened again).
+//! Not here, on purpose: compression, encryption (a driver may run the link over TLS), and resynchronisation after
+//! damage (the link is opened again). Between members, frames with bulk data travel in pieces: see [`Outbox`].
 
 mod encoder;
 mod frame;
 #[cfg(test)]
 mod golden;
+mod link;
 mod payload;
 #[cfg(test)]
 mod samples;
@@ -38,11 +39,12 @@ mod tests;
 
 pub use encoder::{Encoded, Encoder};
 pub use frame::{FrameError, FrameReader, Kind, SmallPayloads, checksum, decode_frame};
+pub use link::{ECHO, LinkReader, OUTBOX_MAX, Outbox, Piece, Received};
 pub use payload::Framed;
 
 /// First byte of every frame. No UTF-8 text starts with it.
 pub const MAGIC: u8 = 0xb5;
 /// Version of the frame layout and of the messages in it.
-pub const VERSION: u8 = 3;
+pub const VERSION: u8 = 4;
 /// Bytes of the head, which has a fixed size.
 pub const HEAD_LEN: usize = 20;

@@ -4,6 +4,7 @@
 use super::frame::{FrameError, Kind};
 use crate::{
     batch::Batch,
+    ids::Index,
     message::{ClientRequest, ClientResponse, PeerMessage, Promise, PromiseEntry},
 };
 use alloc::{boxed::Box, vec::Vec};
@@ -129,13 +130,14 @@ impl<P> PeerMessage<P> {
             PeerMessage::Diverged { index, state_hash } => PeerMessage::Diverged { index, state_hash },
             PeerMessage::Fetch { nonce, from, to } => PeerMessage::Fetch { nonce, from, to },
             PeerMessage::Entries { nonce, ref leading, ref entries } => {
-                let entries = entries.iter().map(|(index, batch)| Ok((*index, hold(batch)?)));
-                PeerMessage::Entries { nonce, leading: leading.clone(), entries: entries.collect::<Result<_, E>>()? }
+                PeerMessage::Entries { nonce, leading: leading.clone(), entries: try_map_batches(entries, hold)? }
             }
             PeerMessage::Delegate { view, index, ref batch, commit_index } => {
                 PeerMessage::Delegate { view, index, batch: hold(batch)?, commit_index }
             }
-            PeerMessage::Forward { nonce, ref batch } => PeerMessage::Forward { nonce, batch: hold(batch)? },
+            PeerMessage::Forward { nonce, ref batch, ref terms } => {
+                PeerMessage::Forward { nonce, batch: hold(batch)?, terms: terms.clone() }
+            }
             PeerMessage::Forwarded { nonce, outcome } => PeerMessage::Forwarded { nonce, outcome },
             PeerMessage::HighWaterAsk { nonce } => PeerMessage::HighWaterAsk { nonce },
             PeerMessage::HighWater { nonce, high, commit_index, view } => {
@@ -153,20 +155,33 @@ impl<P> PeerMessage<P> {
             PeerMessage::ReadIndex { nonce, index } => PeerMessage::ReadIndex { nonce, index },
             PeerMessage::Launched(ref launch) => PeerMessage::Launched(launch.clone()),
             PeerMessage::Standing(ref standing) => PeerMessage::Standing(standing.clone()),
+            PeerMessage::AcceptDigest(ref accept) => PeerMessage::AcceptDigest(accept.clone()),
+            PeerMessage::Missing { view, index, attempt } => PeerMessage::Missing { view, index, attempt },
+            PeerMessage::BatchesAsk { view, ref wanted } => PeerMessage::BatchesAsk { view, wanted: wanted.clone() },
+            PeerMessage::Batches { ref batches } => PeerMessage::Batches { batches: try_map_batches(batches, hold)? },
+            PeerMessage::Probe(probe) => PeerMessage::Probe(probe),
+            PeerMessage::ProbeAck(probe) => PeerMessage::ProbeAck(probe),
         })
     }
+}
+
+fn try_map_batches<'m, P, Q, E>(
+    batches: &'m [(Index, P)],
+    hold: &mut impl FnMut(&'m P) -> Result<Q, E>,
+) -> Result<Vec<(Index, Q)>, E> {
+    batches.iter().map(|(index, batch)| Ok((*index, hold(batch)?))).collect()
 }
 
 impl<P> Promise<P> {
     fn try_map_payloads<'m, Q, E>(&'m self, hold: &mut impl FnMut(&'m P) -> Result<Q, E>) -> Result<Promise<Q>, E> {
         let Promise { view, from, to, end, compacted_below, commit_index, loss, ref entries } = *self;
         let mut held = Vec::with_capacity(entries.len());
-        for &PromiseEntry { index, ref accepted, committed, unknown, certain } in entries {
+        for &PromiseEntry { index, ref accepted, omitted, committed, unknown, certain } in entries {
             let accepted = match accepted {
                 Some((view, batch)) => Some((*view, hold(batch)?)),
                 None => None,
             };
-            held.push(PromiseEntry { index, accepted, committed, unknown, certain });
+            held.push(PromiseEntry { index, accepted, omitted, committed, unknown, certain });
         }
         Ok(Promise { view, from, to, end, compacted_below, commit_index, loss, entries: held })
     }
@@ -181,8 +196,8 @@ impl<P> ClientRequest<P> {
         Ok(match *self {
             ClientRequest::Hello { tag } => ClientRequest::Hello { tag },
             ClientRequest::Register { tag } => ClientRequest::Register { tag },
-            ClientRequest::Write { session, sequence, acked, ref payload } => {
-                ClientRequest::Write { session, sequence, acked, payload: hold(payload)? }
+            ClientRequest::Write { session, sequence, acked, timeout, ref payload } => {
+                ClientRequest::Write { session, sequence, acked, timeout, payload: hold(payload)? }
             }
             ClientRequest::KeepAlive { tag, session } => ClientRequest::KeepAlive { tag, session },
             ClientRequest::Close { tag, session } => ClientRequest::Close { tag, session },
@@ -211,6 +226,7 @@ impl<P> ClientRequest<P> {
             ClientRequest::ChangeVoters { tag, epoch, ref draft, ref disks } => {
                 ClientRequest::ChangeVoters { tag, epoch, draft: draft.clone(), disks: disks.clone() }
             }
+            ClientRequest::Inquire { request } => ClientRequest::Inquire { request },
             ClientRequest::Roster { tag } => ClientRequest::Roster { tag },
             ClientRequest::ChangeMembers { tag, ref change, force } => {
                 ClientRequest::ChangeMembers { tag, change: change.clone(), force }
@@ -231,6 +247,7 @@ impl<P> ClientResponse<P> {
             ClientResponse::Written { session, sequence, revision, ref payload } => {
                 ClientResponse::Written { session, sequence, revision, payload: hold(payload)? }
             }
+            ClientResponse::Progress { request, is_pending } => ClientResponse::Progress { request, is_pending },
             ClientResponse::Done { tag } => ClientResponse::Done { tag },
             ClientResponse::Read { tag, revision, ref payload } => {
                 ClientResponse::Read { tag, revision, payload: hold(payload)? }

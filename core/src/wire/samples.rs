@@ -31,6 +31,7 @@ fn promise() -> Promise {
     let entry = |index, accepted, unknown| PromiseEntry {
         index: Index(index),
         accepted,
+        omitted: (index == 7).then_some((VIEW, Digest(8))),
         committed: index == 6,
         unknown,
         certain: index != 6,
@@ -73,7 +74,7 @@ pub(super) fn peer_messages() -> Vec<PeerMessage> {
     let (ask, commit_index) = ((incarnation, 77), Index(4));
     let accept =
         |batch| PeerMessage::Accept { view: VIEW, index: Index(5), batch, commit_index, coordinator: NodeId(2) };
-    vec![
+    let first = vec![
         PeerMessage::Hello(Box::new(hello)),
         PeerMessage::Hello(Box::new(founding)),
         PeerMessage::Refused { nonce, incarnation, why: LinkRefusal::Disk },
@@ -101,13 +102,27 @@ pub(super) fn peer_messages() -> Vec<PeerMessage> {
             entries: vec![(Index(5), batch(3)), (Index(6), Batch::noop()), (Index(7), batch(2000))],
         },
         PeerMessage::Entries { nonce: ask, leading: None, entries: vec![] },
-        PeerMessage::Delegate { view: VIEW, index: Index(5), batch: batch(3), commit_index: Index(4) },
-        PeerMessage::Forward { nonce: ask, batch: batch(3) },
+    ];
+    [first, later_peer_messages(ask)].concat()
+}
+
+fn later_peer_messages(ask: (Incarnation, u64)) -> Vec<PeerMessage> {
+    let (index, digest, commit_index) = (Index(5), Digest(9), Index(4));
+    let terms = ForwardTerms { view: VIEW, is_urgent: true, timeouts: vec![0, 7000, u32::MAX] };
+    let probe = Probe { incarnation: ask.0, sent: Time(1 << 40), chosen: index };
+    vec![
+        PeerMessage::Delegate { view: VIEW, index, batch: batch(3), commit_index },
+        PeerMessage::Forward { nonce: ask, batch: batch(3), terms: Box::new(terms) },
         PeerMessage::Forwarded {
             nonce: ask,
             outcome: ForwardOutcome::Placed { index: Index(5), digest: Digest(9), at: 1, first: 2, count: 3 },
         },
-        PeerMessage::Forwarded { nonce: ask, outcome: ForwardOutcome::Refused { count: 3 } },
+        PeerMessage::Forwarded { nonce: ask, outcome: ForwardOutcome::Refused { first: 0, count: 3 } },
+        PeerMessage::Forwarded {
+            nonce: ask,
+            outcome: ForwardOutcome::Overloaded { first: 1, count: 2, retry_after: Span::millis(300) },
+        },
+        PeerMessage::Forwarded { nonce: ask, outcome: ForwardOutcome::Received },
         PeerMessage::HighWaterAsk { nonce: ask },
         PeerMessage::HighWater { nonce: ask, high: Index(6), commit_index: Index(4), view: VIEW },
         PeerMessage::Transfer { view: VIEW },
@@ -122,6 +137,12 @@ pub(super) fn peer_messages() -> Vec<PeerMessage> {
         PeerMessage::ReadIndex { nonce: ask, index: None },
         PeerMessage::Launched(Box::new(launch())),
         PeerMessage::Standing(Box::new(standing())),
+        PeerMessage::AcceptDigest(Box::new(AcceptDigest { view: VIEW, index, digest, commit_index, attempt: 2 })),
+        PeerMessage::Missing { view: VIEW, index, attempt: 2 },
+        PeerMessage::BatchesAsk { view: VIEW, wanted: vec![(index, digest)] },
+        PeerMessage::Batches { batches: vec![(index, batch(2000))] },
+        PeerMessage::Probe(probe),
+        PeerMessage::ProbeAck(probe),
     ]
 }
 
@@ -131,6 +152,7 @@ pub(super) fn requests() -> Vec<ClientRequest> {
         session: SESSION,
         sequence: Sequence(9),
         acked: Sequence(8),
+        timeout: Span::FOREVER,
         payload: Bytes::from(vec![b'w'; length]),
     };
     vec![
@@ -163,6 +185,7 @@ pub(super) fn requests() -> Vec<ClientRequest> {
         ClientRequest::ChangeVoters { tag, epoch: Epoch(3), draft: Box::default(), disks: change().disks },
         ClientRequest::Roster { tag },
         ClientRequest::ChangeMembers { tag, change: Box::new(change()), force: true },
+        ClientRequest::Inquire { request: RequestKey::Write(SESSION, Sequence(9)) },
     ]
 }
 
@@ -217,7 +240,7 @@ fn refusals() -> [Refusal; 14] {
     [
         Refusal::NotLeader { leader: Some(NodeId(1)) },
         Refusal::NotReady,
-        Refusal::Overloaded,
+        Refusal::OVERLOADED,
         Refusal::Invalid("no such verb".into()),
         Refusal::TooLarge { limit: 10, actual: 11 },
         Refusal::Deposed { leader: None },
@@ -290,5 +313,6 @@ pub(super) fn responses() -> Vec<ClientResponse> {
     all.push(ClientResponse::SnapshotBlock { tag, payload: Bytes::from_static(b"part of a stream") });
     all.push(ClientResponse::Voters { tag, voters: Box::new(voters()) });
     all.push(ClientResponse::Roster { tag, roster: Box::new(roster()) });
+    all.push(ClientResponse::Progress { request: RequestKey::Tag(tag), is_pending: true });
     all
 }

@@ -334,7 +334,7 @@ fn request(cluster: &mut Cluster, id: NodeId, verb: &str, arguments: &[&str], ac
     }
     let session = cluster.session.ok_or("there is no session; `register` opens one")?;
     cluster.sequence.0 += 1;
-    let request = ClientRequest::Write { session, sequence: cluster.sequence, acked, payload };
+    let request = ClientRequest::Write { session, sequence: cluster.sequence, acked, timeout: Span::FOREVER, payload };
     cluster.last_write = Some(request.clone());
     cluster.ask(id, request);
     Ok(())
@@ -372,7 +372,8 @@ fn again(cluster: &mut Cluster, id: NodeId, acked: Option<&str>) -> Result<(), S
         return Err("there was no write".to_string());
     };
     let acked = acked.and_then(|word| word.strip_prefix("acked=")).map_or(Ok(0), number)?;
-    cluster.ask(id, ClientRequest::Write { session, sequence, acked: Sequence(acked), payload });
+    cluster
+        .ask(id, ClientRequest::Write { session, sequence, acked: Sequence(acked), timeout: Span::FOREVER, payload });
     Ok(())
 }
 

@@ -29,8 +29,8 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
-/// How long the cluster may take to execute a request.
-const PATIENCE: Span = Span::secs(5);
+/// How long the cluster may take to execute a request, as in etcd with its default settings.
+const PATIENCE: Span = Span::secs(7);
 /// How long to go on with a write that nobody waits for.
 const LONG_PATIENCE: Span = Span::secs(600);
 /// Bytes of messages that may wait in the inbox of one call.

@@ -138,7 +138,7 @@ impl From<Refusal> for Error {
     fn from(refusal: Refusal) -> Self {
         match refusal {
             Refusal::NotLeader { .. } | Refusal::NotReady => NO_LEADER,
-            Refusal::Overloaded => TOO_MANY_REQUESTS,
+            Refusal::Overloaded { .. } => TOO_MANY_REQUESTS,
             Refusal::TooLarge { .. } => TOO_LARGE,
             Refusal::Full { .. } | Refusal::NoStorage => NO_SPACE,
             Refusal::Compacted { .. } => COMPACTED,

@@ -25,7 +25,7 @@ use crate::{
         io_uring::{BATCH_MAX, BATCH_MIN, IoBatch},
         pipe::Broken,
         read_buffer::ReadBuffer,
-        stream::{Lost, Stream},
+        stream::{Lost, PROGRESS_EVERY, Stream},
     },
     names::{Address, Resolver},
     server::random,
@@ -39,7 +39,7 @@ use ios_core::{
         WatchId,
     },
     ids::{ClusterId, Revision},
-    message::{ANNOUNCEMENT, ClientResponse},
+    message::ClientResponse,
     time::Time,
     wire::Encoder,
 };
@@ -536,10 +536,10 @@ impl Pipeline {
                 Err(error) => return self.try_elsewhere(number, error),
             }
         }
-        let SharedConnection { stream, lanes, ready, .. } = connection;
-        let (inputs, routes) = (&mut self.inputs, &self.routes);
+        let SharedConnection { stream, lanes, ready, reported, .. } = connection;
+        let (inputs, routes, was_readable) = (&mut self.inputs, &self.routes, stream.is_readable());
         let read = stream.read(self.io_batch.received(at), &mut self.read_buffer, |mut response| {
-            if matches!(response, ClientResponse::Members { tag: ANNOUNCEMENT, .. }) {
+            if response.is_announcement() {
                 for (&lane, &endpoint) in &*lanes {
                     inputs.push(lane, ClientInput::Received { endpoint, response: response.clone() });
                 }
@@ -550,6 +550,12 @@ impl Pipeline {
                 inputs.push(lane, ClientInput::Received { endpoint, response });
             }
         });
+        // Lanes that share the connection wait behind each other's answers.
+        let now = self.clock.now();
+        if was_readable && now.since(*reported) >= PROGRESS_EVERY {
+            *reported = now;
+            lanes.iter().for_each(|(&lane, &endpoint)| inputs.push(lane, ClientInput::Receiving { endpoint }));
+        }
         match read {
             Ok(()) if stream.is_readable() => {
                 *ready = true;

@@ -31,7 +31,9 @@ impl Routes {
                     self.settle(lane, *session);
                 }
             }
+            ClientRequest::Inquire { request: RequestKey::Write(..) } => {}
             ClientRequest::Hello { tag }
+            | ClientRequest::Inquire { request: RequestKey::Tag(tag) }
             | ClientRequest::Register { tag }
             | ClientRequest::KeepAlive { tag, .. }
             | ClientRequest::Close { tag, .. }
@@ -61,6 +63,7 @@ impl Routes {
     pub fn claim(&self, response: &mut ClientResponse) -> Option<usize> {
         match response {
             ClientResponse::Written { session, .. }
+            | ClientResponse::Progress { request: RequestKey::Write(session, _), .. }
             | ClientResponse::Refused { request: RequestKey::Write(session, _), .. } => {
                 self.by_session.get(session).copied()
             }
@@ -69,6 +72,7 @@ impl Routes {
             | ClientResponse::Done { tag }
             | ClientResponse::Read { tag, .. }
             | ClientResponse::Refused { request: RequestKey::Tag(tag), .. }
+            | ClientResponse::Progress { request: RequestKey::Tag(tag), .. }
             | ClientResponse::Status { tag, .. }
             | ClientResponse::Report { tag, .. }
             | ClientResponse::Members { tag, .. }
@@ -100,7 +104,10 @@ impl Routes {
 mod tests {
     use super::*;
     use bytes::Bytes;
-    use ios_core::ids::{Index, Revision, Sequence};
+    use ios_core::{
+        ids::{Index, Revision, Sequence},
+        time::Span,
+    };
 
     fn session(index: u64) -> SessionId {
         SessionId { index: Index(index), position: 0 }
@@ -108,7 +115,7 @@ mod tests {
 
     fn write(index: u64) -> ClientRequest {
         let (session, sequence, acked) = (session(index), Sequence(1), Sequence(0));
-        ClientRequest::Write { session, sequence, acked, payload: Bytes::new() }
+        ClientRequest::Write { session, sequence, acked, timeout: Span::FOREVER, payload: Bytes::new() }
     }
 
     fn written(index: u64) -> ClientResponse {

@@ -1,7 +1,7 @@
 //! One connection of a [`Pipeline`](super::Pipeline), and the lanes that share it.
 
 use crate::links::stream::Stream;
-use ios_core::{client::EndpointId, message::ClientResponse};
+use ios_core::{client::EndpointId, message::ClientResponse, time::Time};
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
@@ -20,6 +20,8 @@ pub(super) struct SharedConnection {
     /// Whether it is in `Pipeline::ready`, and in `Pipeline::unsent`.
     pub(super) ready: bool,
     pub(super) unsent: bool,
+    /// When the lanes were last told that bytes arrive.
+    pub(super) reported: Time,
     /// The attached lanes, each with its endpoint for this connection.
     pub(super) lanes: BTreeMap<usize, EndpointId>,
     /// Lanes that have left and must not be attached again.
@@ -36,7 +38,18 @@ impl SharedConnection {
         lane: (usize, EndpointId),
     ) -> Self {
         let (lanes, left) = (BTreeMap::from([lane]), BTreeSet::new());
-        Self { stream, address, others, group, established: false, ready: false, unsent: false, lanes, left }
+        Self {
+            stream,
+            address,
+            others,
+            group,
+            established: false,
+            ready: false,
+            unsent: false,
+            reported: Time::ZERO,
+            lanes,
+            left,
+        }
     }
 
     /// The socket for a batched read, if data may be available. Not before the connection is established: reading would

@@ -72,7 +72,7 @@ impl SnapshotCopy {
                 ClientResponse::Snapshot { .. } => {
                     return Err(io::Error::other("its snapshot was damaged, or replaced by a newer one"));
                 }
-                ClientResponse::Refused { refusal: Refusal::Overloaded, .. } => {}
+                ClientResponse::Refused { refusal: Refusal::Overloaded { .. }, .. } => {}
                 other => return Err(unexpected(&other)),
             }
             pause(&mut self.connection, "it sends too many other blocks")?;

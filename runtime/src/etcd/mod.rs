@@ -9,7 +9,8 @@
 //! *Bounds.* At `connections_max`, a new connection replaces the one without a call that was silent for longest.
 //! There always is one, because the gateway bounds the connections that wait for the cluster. So health checks and
 //! metrics are answered under any load. A client must take some data within [`SEND_WITHIN`]. The gateway bounds
-//! calls, memory, and the time for requests.
+//! calls, memory, and the time for requests. One loop iteration reads [`READ_PER_TURN`] bytes, so that a burst does not
+//! delay heartbeats.
 
 mod editor;
 mod sessions;
@@ -22,6 +23,7 @@ use crate::{
     links::{
         Source,
         acceptor::Acceptor,
+        clients::READ_PER_TURN,
         deadlines::Deadlines,
         pipe::{Broken, Pipe},
     },
@@ -133,6 +135,8 @@ pub(crate) struct EtcdPort {
     sockets: BTreeMap<u64, Socket>,
     next: u64,
     readable: BTreeSet<u64>,
+    /// The connection at which the rotation of reads goes on.
+    read_next: u64,
     writable: BTreeSet<u64>,
     deadlines: Deadlines,
     setup_failures: LogLimiter,
@@ -171,6 +175,7 @@ impl EtcdPort {
             sockets: BTreeMap::new(),
             next: 0,
             readable: BTreeSet::new(),
+            read_next: 0,
             writable: BTreeSet::new(),
             deadlines: Deadlines::default(),
             setup_failures: LogLimiter::default(),
@@ -211,11 +216,23 @@ impl EtcdPort {
         while let Some(number) = self.deadlines.due(now) {
             self.check(now, number);
         }
-        for number in std::mem::take(&mut self.readable) {
-            self.read(now, number, scratch);
-        }
+        self.read_ready(now, scratch);
         self.sessions.wake(now, node);
         self.editor.finish(now).into_iter().for_each(|response| self.gateway.respond(response));
+    }
+
+    /// Reads from connections in rotation, until this iteration's share is used up.
+    fn read_ready(&mut self, now: Time, scratch: &mut [u8]) {
+        let mut before = std::mem::take(&mut self.readable);
+        let mut after = before.split_off(&self.read_next);
+        let mut share = READ_PER_TURN;
+        while share > 0
+            && let Some(number) = after.pop_first().or_else(|| before.pop_first())
+        {
+            self.read(now, number, scratch, &mut share);
+            self.read_next = number + 1;
+        }
+        self.readable.extend(before.into_iter().chain(after));
     }
 
     /// Whether [`EtcdPort::serve`] has something to do.
@@ -416,7 +433,7 @@ impl EtcdPort {
         }
     }
 
-    fn read(&mut self, now: Time, number: u64, scratch: &mut [u8]) {
+    fn read(&mut self, now: Time, number: u64, scratch: &mut [u8], share: &mut usize) {
         let Some(socket) = self.sockets.get_mut(&number) else { return };
         let gateway = &mut self.gateway;
         if !gateway.takes_input(number) {
@@ -429,7 +446,8 @@ impl EtcdPort {
         }
         let (is_closing, has_unsent) = (socket.is_closing, socket.pipe.queued() > 0);
         let mut decrypted = Ok(());
-        let result = socket.pipe.read_share::<Broken>(None, usize::MAX, scratch, |bytes| {
+        let result = socket.pipe.read_share::<Broken>(None, *share, scratch, |bytes| {
+            *share = share.saturating_sub(bytes.len());
             if !is_closing && decrypted.is_ok() {
                 socket.active_at = if has_unsent { socket.active_at } else { now };
                 match &mut socket.tls {

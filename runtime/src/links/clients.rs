@@ -44,7 +44,7 @@ use std::{collections::VecDeque, io, net::SocketAddr, time::Duration};
 /// Maximum bytes of unsent answers for one client. Beyond that, the connection is closed.
 const QUEUE_MAX: usize = 8 << 20;
 /// Bytes read from all clients in one loop iteration. The last connection or batch may exceed it.
-const READ_PER_TURN: usize = 1 << 20;
+pub(crate) const READ_PER_TURN: usize = 1 << 20;
 /// Maximum number of connections closed in one loop iteration because of their deadline: many may have come at the same
 /// time.
 const ENDED_PER_TURN: usize = 64;

@@ -5,12 +5,12 @@ use super::{
     memory_budget::{Held, MemoryBudget},
     pipe::Pipe,
     read_buffer::ReadBuffer,
-    stream::Lost,
+    stream::{Lost, PROGRESS_EVERY},
 };
 use ios_core::{
     ids::ConnectionId,
     interface::Input,
-    message::{ClientRequest, ClientResponse, Refusal},
+    message::{ANNOUNCEMENT, ClientRequest, ClientResponse, Refusal, RequestKey},
     time::Time,
     wire::{Encoder, FrameReader},
 };
@@ -37,6 +37,8 @@ pub(super) struct Connection {
     pub(super) stage: Stage,
     /// When the last request was read or the last answer queued.
     pub(super) active_at: Time,
+    /// Since when requests arrive without a pause, or since the client was last told so.
+    uploading_since: Option<Time>,
     /// Whether the core has got a request from it, and so must be told when it closes.
     pub(super) is_known_to_core: bool,
     /// Whether the core was told about backpressure on this connection.
@@ -55,6 +57,7 @@ impl Connection {
             reader: FrameReader::default(),
             stage,
             active_at: now,
+            uploading_since: None,
             is_known_to_core: false,
             is_reported_full: false,
             active: false,
@@ -96,7 +99,7 @@ impl Connection {
             *share = share.saturating_sub(bytes.len());
             while let Some(request) = reader.read(&mut bytes, &mut read_buffer.payloads)? {
                 match stage {
-                    Stage::Surplus if !is_about_members(&request) => refused.push(request.key()),
+                    Stage::Surplus if !is_always_answered(&request) => refused.push(request.key()),
                     _ => inputs.push_back(Input::Client { connection, request }),
                 }
             }
@@ -107,10 +110,22 @@ impl Connection {
             *stage = Stage::Identified;
         }
         for request in refused {
-            let response = ClientResponse::Refused { request, refusal: Refusal::Overloaded };
+            let response = ClientResponse::Refused { request, refusal: Refusal::OVERLOADED };
             self.pipe.push(Encoder::default().encode_for_one(&response).expect("a refusal is short"));
         }
+        self.report_upload();
         result
+    }
+
+    /// Tells a client on a slow link that its bytes arrive. Otherwise it would time out, and send them again.
+    fn report_upload(&mut self) {
+        if self.reader.pending() == 0 || self.stage != Stage::Identified {
+            self.uploading_since = None;
+        } else if self.active_at.since(*self.uploading_since.get_or_insert(self.active_at)) >= PROGRESS_EVERY {
+            self.uploading_since = Some(self.active_at);
+            let progress = ClientResponse::Progress { request: RequestKey::Tag(ANNOUNCEMENT), is_pending: false };
+            self.pipe.push(Encoder::default().encode_for_one(&progress).expect("a report of progress is short"));
+        }
     }
 
     /// Updates its bytes in the memory budget. The error says why it must be closed.
@@ -122,8 +137,8 @@ impl Connection {
 }
 
 /// Requests that are answered even above the limit on connections: a client uses them to find another member, and an
-/// operator to see what is wrong.
-fn is_about_members(request: &ClientRequest) -> bool {
-    use ClientRequest::{Hello, Members, Report, Status};
-    matches!(request, Hello { .. } | Members { .. } | Status { .. } | Report { .. })
+/// operator to see what is wrong. The refusal of an inquiry would pass for that of a later attempt.
+fn is_always_answered(request: &ClientRequest) -> bool {
+    use ClientRequest::{Hello, Inquire, Members, Report, Status};
+    matches!(request, Hello { .. } | Members { .. } | Status { .. } | Report { .. } | Inquire { .. })
 }

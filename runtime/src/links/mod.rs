@@ -13,6 +13,7 @@ mod connection;
 pub(crate) mod deadlines;
 mod memory_budget;
 pub(crate) mod read_buffer;
+mod peer_stream;
 pub(crate) mod peers;
 mod reachability;
 

@@ -11,13 +11,18 @@
 //! the content of messages, and whether the sender belongs to the cluster. This module only checks that a connection
 //! keeps its sender.
 //!
-//! *Bounds.* The queue of a link holds at most [`QUEUE_MAX`] bytes. A message that does not fit is dropped and counted,
-//! and the link stays up: the protocol tolerates loss, whereas a reconnect would lose the whole queue and cost another
-//! exchange of Hellos. Reading needs no bound, because each message is consumed at once and at most one incomplete
-//! frame is kept.
+//! *Bounds.* Both lanes of a link ([`PeerStream`]) have a bounded queue. A message that does not fit is dropped and
+//! counted, and the link stays up: the protocol tolerates loss, whereas a reconnect would lose the whole queue and cost
+//! another exchange of Hellos. Reading needs no bound, because each message is consumed at once and at most one
+//! incomplete frame of each lane is kept.
 
 use super::{
-    Source, acceptor::Acceptor, io_uring::IoBatch, reachability::Reachability, read_buffer::ReadBuffer, stream::Stream,
+    Source,
+    acceptor::Acceptor,
+    io_uring::IoBatch,
+    peer_stream::{Arrival, PeerStream},
+    reachability::Reachability,
+    read_buffer::ReadBuffer,
 };
 use crate::{
     log_limiter::LogLimiter,
@@ -29,8 +34,8 @@ use ios_core::{
     ids::{NodeId, NodeSet},
     interface::Input,
     message::PeerMessage,
+    options::Options,
     time::{Span, Time},
-    wire::Encoded,
 };
 use mio::{
     Interest, Registry, Waker,
@@ -45,8 +50,6 @@ use std::{
     time::Duration,
 };
 
-/// Maximum bytes queued for one peer.
-const QUEUE_MAX: usize = 64 << 20;
 /// Maximum number of accepted connections without a Hello. A further one replaces the oldest: members send their Hello
 /// at once, so a flood of other connections cannot keep them out.
 pub(super) const UNIDENTIFIED_MAX: usize = 64;
@@ -68,6 +71,8 @@ pub(crate) struct Peers {
     me: NodeId,
     /// The addresses in this member's configuration file.
     listed: BTreeMap<NodeId, String>,
+    /// The timing of this member, from which links derive their windows.
+    options: Options,
     acceptor: Acceptor,
     sockets: Slab<Socket>,
     /// Connections with an event, unread data or a passed deadline, without duplicates. Some may be closed already.
@@ -82,7 +87,7 @@ pub(crate) struct Peers {
     names: Resolver<NodeId>,
     io_batch: IoBatch,
     /// Messages of the connection being read. The buffer is kept to reuse its memory.
-    received: Vec<PeerMessage>,
+    received: Vec<Arrival>,
     /// Messages dropped so far because a queue was full.
     dropped: u64,
     reachability: Reachability,
@@ -91,7 +96,7 @@ pub(crate) struct Peers {
 }
 
 struct Socket {
-    stream: Stream<PeerMessage>,
+    stream: PeerStream,
     stage: Stage,
     /// Whether it is in `Peers::ready`.
     ready: bool,
@@ -124,6 +129,7 @@ impl Peers {
     pub(crate) fn new(
         me: NodeId,
         addresses: &BTreeMap<NodeId, String>,
+        options: &Options,
         listener: TcpListener,
         waker: &Arc<Waker>,
         now: Time,
@@ -131,6 +137,7 @@ impl Peers {
         let mut peers = Self {
             me,
             listed: addresses.clone(),
+            options: options.clone(),
             acceptor: Acceptor::new(listener, "peers"),
             sockets: Slab::default(),
             ready: Vec::new(),
@@ -198,9 +205,9 @@ impl Peers {
     /// Takes note of an event of one connection.
     pub(crate) fn ready(&mut self, number: u64, event: &Event) {
         if let Some(socket) = self.sockets.get_mut(number) {
-            socket.stream.ready(event);
+            socket.stream.pipe.ready(event);
             list_once(&mut self.ready, &mut socket.ready, number);
-            if socket.stream.queued() > 0 {
+            if socket.stream.pipe.queued() > 0 {
                 list_once(&mut self.unsent, &mut socket.unsent, number);
             }
         }
@@ -272,14 +279,17 @@ impl Peers {
     }
 
     /// Queues a frame, given as chunks, for each peer in `to`.
-    pub(crate) fn send(&mut self, to: NodeSet, chunks: &[Bytes]) {
-        let length: usize = chunks.iter().map(Bytes::len).sum();
+    pub(crate) fn send(&mut self, now: Time, to: NodeSet, chunks: &[Bytes], is_bulk: bool) {
+        let bulk = is_bulk.then(|| Arc::from(chunks));
         for peer in to.iter() {
             // Without a link the message is lost, which the protocol tolerates.
             let Some(number) = self.up.get(&peer) else { continue };
             let socket = self.sockets.get_mut(*number).expect("links that are up have a socket");
-            if socket.stream.queued() + length <= QUEUE_MAX {
-                socket.stream.push(Encoded::Chunks(chunks));
+            let is_queued = match &bulk {
+                Some(chunks) => socket.stream.push_bulk(now, chunks),
+                None => socket.stream.push_control(chunks),
+            };
+            if is_queued {
                 list_once(&mut self.unsent, &mut socket.unsent, *number);
                 continue;
             }
@@ -298,11 +308,11 @@ impl Peers {
     /// the first peer to get it might be woken on this processor and delay the others.
     pub(crate) fn flush(&mut self, now: Time, inputs: &mut VecDeque<Input>) {
         let mut unsent = std::mem::take(&mut self.unsent);
-        self.io_batch.send(unsent.iter().map(|number| self.sockets.get(*number)?.stream.pipe().piece()));
+        self.io_batch.send(unsent.iter().map(|number| self.sockets.get(*number)?.stream.pipe.piece()));
         for (at, number) in unsent.drain(..).enumerate() {
             let Some(socket) = self.sockets.get_mut(number) else { continue };
             socket.unsent = false;
-            if let Err(lost) = socket.stream.flush(self.io_batch.sent(at)) {
+            if let Err(lost) = socket.stream.pipe.flush(self.io_batch.sent(at)) {
                 self.close(now, number, &lost.to_string(), inputs);
             }
         }
@@ -331,11 +341,15 @@ impl Peers {
 
     fn adopt(&mut self, socket: TcpStream, stage: Stage, registry: &Registry) -> io::Result<()> {
         let number = self.sockets.next_key();
-        let mut stream = Stream::new(socket);
+        let mut stream = PeerStream::new(socket, &self.options);
         if matches!(stage, Stage::Unidentified { .. }) {
-            stream.tune()?;
+            stream.pipe.tune()?;
         }
-        registry.register(stream.socket(), Source::Peer(number).token(), Interest::READABLE | Interest::WRITABLE)?;
+        registry.register(
+            stream.pipe.socket(),
+            Source::Peer(number).token(),
+            Interest::READABLE | Interest::WRITABLE,
+        )?;
         self.sockets.insert(Socket { stream, stage, ready: false, unsent: false });
         Ok(())
     }
@@ -415,7 +429,7 @@ impl Peers {
             Stage::Dialling { peer, .. } if self.up.contains_key(&peer) => {
                 return self.close(now, number, "the peer has connected meanwhile", inputs);
             }
-            Stage::Dialling { peer, until } => match socket.stream.establish() {
+            Stage::Dialling { peer, until } => match socket.stream.pipe.establish() {
                 Ok(true) => {
                     self.link_up(now, number, peer, inputs);
                     self.reachability.failed(now, peer, "the port is open, but no member has sent a Hello");
@@ -444,25 +458,22 @@ impl Peers {
     ) -> Result<(), String> {
         let mut received = std::mem::take(&mut self.received);
         let socket = self.sockets.get_mut(number).expect("the caller has it");
-        let read = socket.stream.read(None, read_buffer, |message| received.push(message));
-        if socket.stream.is_readable() {
+        let read = socket.stream.read(now, read_buffer, &mut received);
+        if socket.stream.pipe.is_readable() {
             list_once(&mut self.ready, &mut socket.ready, number);
         }
-        let taken = received.drain(..).try_for_each(|message| self.take(now, number, message, inputs));
+        if socket.stream.pipe.queued() > 0 {
+            list_once(&mut self.unsent, &mut socket.unsent, number);
+        }
+        let taken = received.drain(..).try_for_each(|arrival| self.take(now, number, arrival, inputs));
         self.received = received;
         taken.and(read.map_err(|lost| lost.to_string()))
     }
 
-    /// Takes one message. The error says why to close the connection: the sender is not the expected peer.
-    fn take(
-        &mut self,
-        now: Time,
-        number: u64,
-        message: PeerMessage,
-        inputs: &mut VecDeque<Input>,
-    ) -> Result<(), String> {
-        let said = match &message {
-            PeerMessage::Hello(hello) => Some(hello.node),
+    /// Takes one arrival. The error says why to close the connection: the sender is not the expected peer.
+    fn take(&mut self, now: Time, number: u64, arrival: Arrival, inputs: &mut VecDeque<Input>) -> Result<(), String> {
+        let said = match &arrival {
+            Arrival::Message(PeerMessage::Hello(hello)) => Some(hello.node),
             _ => None,
         };
         let stage = self.sockets.get(number).expect("it has just been read from").stage;
@@ -486,7 +497,10 @@ impl Peers {
         if let Some(dial) = self.dials.get_mut(&from) {
             dial.pause = PAUSE_MIN;
         }
-        inputs.push_back(Input::Peer { from, message });
+        inputs.push_back(match arrival {
+            Arrival::Message(message) => Input::Peer { from, message },
+            Arrival::Transferring => Input::Transferring { peer: from },
+        });
         Ok(())
     }
 
@@ -500,7 +514,7 @@ impl Peers {
             self.close(now, old, "the peer connected again", inputs);
         }
         let socket = self.sockets.get_mut(number).expect("it just spoke");
-        let pipe = socket.stream.pipe();
+        let pipe = &socket.stream.pipe;
         if let Err(error) = pipe.watch(SILENT_AFTER).and_then(|()| pipe.give_up_after(DEAD_AFTER))
             && let Some(suppressed) = self.setup_failures.record(now)
         {

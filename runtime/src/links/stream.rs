@@ -5,9 +5,15 @@ use super::{
     pipe::{Broken, Pipe},
     read_buffer::ReadBuffer,
 };
-use ios_core::wire::{Encoded, FrameError, FrameReader, Framed};
+use ios_core::{
+    time::Span,
+    wire::{Encoded, FrameError, FrameReader, Framed},
+};
 use mio::net::TcpStream;
 use std::{fmt, io};
+
+/// How often a client hears that a slow connection still moves bytes, in either direction.
+pub(crate) const PROGRESS_EVERY: Span = Span::millis(200);
 
 /// A connection and the frame that is being received.
 #[derive(Debug)]
@@ -63,10 +69,6 @@ impl<M: Framed> Stream<M> {
 
     pub fn establish(&self) -> io::Result<bool> {
         self.pipe.establish()
-    }
-
-    pub fn tune(&self) -> io::Result<()> {
-        self.pipe.tune()
     }
 
     /// Takes note of an event from the poll.

@@ -84,10 +84,14 @@ pub fn family(kind: MessageKind) -> &'static str {
         | MessageKind::Prepare
         | MessageKind::Promise
         | MessageKind::Reject
+        | MessageKind::BatchesAsk
+        | MessageKind::Batches
         | MessageKind::Transfer
         | MessageKind::Released => "election",
         MessageKind::Accept
         | MessageKind::Accepted
+        | MessageKind::AcceptDigest
+        | MessageKind::Missing
         | MessageKind::Delegate
         | MessageKind::Forward
         | MessageKind::Forwarded => "replication",
@@ -101,7 +105,12 @@ pub fn family(kind: MessageKind) -> &'static str {
         | MessageKind::SnapshotAck
         | MessageKind::SnapshotChunk
         | MessageKind::Diverged => "snapshot",
-        MessageKind::Hello | MessageKind::Refused | MessageKind::Launched | MessageKind::Standing => "link",
+        MessageKind::Hello
+        | MessageKind::Refused
+        | MessageKind::Launched
+        | MessageKind::Standing
+        | MessageKind::Probe
+        | MessageKind::ProbeAck => "link",
         MessageKind::Request | MessageKind::Response => "client",
     }
 }

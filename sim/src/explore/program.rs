@@ -6,6 +6,7 @@ use ios_core::{
     ids::{Index, Sequence, SessionId},
     message::ClientRequest,
     service::dummy::Dummy,
+    time::Span,
 };
 
 /// What explored members run.
@@ -30,6 +31,7 @@ impl Program {
             session,
             sequence: Sequence(sequence),
             acked: Sequence(0),
+            timeout: Span::FOREVER,
             payload,
         };
         let Some(payload) = self.writes.get((index.0.max(1) - 1) as usize % self.writes.len().max(1)) else {

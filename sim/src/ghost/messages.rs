@@ -56,6 +56,11 @@ impl Ghost {
                 self.proposes(node, *view, *index, batch)?;
                 if view.node == node { self.vouch(node, *view, "Accept") } else { Ok(()) }
             }
+            PeerMessage::AcceptDigest(accept) => {
+                self.check_commit_index(node, "AcceptDigest", accept.commit_index)?;
+                self.log.see_proposal(accept.view, accept.index, accept.digest)?;
+                if accept.view.node == node { self.vouch(node, accept.view, "AcceptDigest") } else { Ok(()) }
+            }
             PeerMessage::Delegate { view, index, batch, commit_index } => {
                 self.owns(node, *view, "proposes in")?;
                 self.check_commit_index(node, "Delegate", *commit_index)?;
@@ -91,7 +96,7 @@ impl Ghost {
             PeerMessage::ReadIndex { index: Some(index), .. } => self.refers(node, to, *index),
             // The promise named here only makes the receiver try a higher view, so it need not be durable.
             PeerMessage::PreVoteReply { .. } | PeerMessage::Reject { .. } => Ok(()),
-            PeerMessage::Forward { nonce, batch } => self.batch(node, batch).and(self.asks(node, nonce.1)),
+            PeerMessage::Forward { nonce, batch, .. } => self.batch(node, batch).and(self.asks(node, nonce.1)),
             PeerMessage::ReadIndexAsk { nonce } | PeerMessage::HighWaterAsk { nonce } => self.asks(node, nonce.1),
             PeerMessage::Standing(standing) => self.check_commit_index(node, "Standing", standing.commit_index),
             PeerMessage::SnapshotOffer { seal } => self.offers(node, seal),
@@ -102,6 +107,11 @@ impl Ghost {
             | PeerMessage::Forwarded { .. }
             | PeerMessage::SnapshotAsk { .. }
             | PeerMessage::SnapshotAck { .. }
+            | PeerMessage::Missing { .. }
+            | PeerMessage::BatchesAsk { .. }
+            | PeerMessage::Batches { .. }
+            | PeerMessage::Probe(_)
+            | PeerMessage::ProbeAck(_)
             | PeerMessage::Launched(_) => Ok(()),
         }
     }
@@ -160,7 +170,7 @@ impl Ghost {
         }
         let told = promise.entries.iter().map(|entry| Statement {
             index: entry.index,
-            accepted: entry.accepted.as_ref().map(|(view, batch)| (*view, batch.digest())),
+            accepted: entry.acceptance(),
             committed: entry.committed,
             unknown: entry.unknown,
             certain: entry.certain,
@@ -173,11 +183,11 @@ impl Ghost {
         let answer = Answer { from, to: promise.to, below: promise.view, until, loss: promise.loss };
         self.tells(node, answer, told, "promises")?;
         for entry in &promise.entries {
-            let Some((view, batch)) = &entry.accepted else { continue };
+            let Some((view, digest)) = entry.acceptance() else { continue };
             if entry.committed {
-                self.chosen(node, "promises", entry.index, batch.digest())?;
+                self.chosen(node, "promises", entry.index, digest)?;
             } else {
-                self.holds(node, "promises", *view, entry.index, batch.digest())?;
+                self.holds(node, "promises", view, entry.index, digest)?;
             }
         }
         Ok(())

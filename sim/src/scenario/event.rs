@@ -44,10 +44,16 @@ pub enum MessageKind {
     ReadIndex,
     Launched,
     Standing,
+    AcceptDigest,
+    Missing,
+    BatchesAsk,
+    Batches,
+    Probe,
+    ProbeAck,
 }
 
 impl MessageKind {
-    pub const NAMES: [(MessageKind, &'static str); 32] = [
+    pub const NAMES: [(MessageKind, &'static str); 38] = [
         (MessageKind::Hello, "Hello"),
         (MessageKind::Refused, "Refused"),
         (MessageKind::PreVote, "PreVote"),
@@ -80,6 +86,12 @@ impl MessageKind {
         (MessageKind::ReadIndex, "ReadIndex"),
         (MessageKind::Launched, "Launched"),
         (MessageKind::Standing, "Standing"),
+        (MessageKind::AcceptDigest, "AcceptDigest"),
+        (MessageKind::Missing, "Missing"),
+        (MessageKind::BatchesAsk, "BatchesAsk"),
+        (MessageKind::Batches, "Batches"),
+        (MessageKind::Probe, "Probe"),
+        (MessageKind::ProbeAck, "ProbeAck"),
     ];
 }
 
@@ -130,9 +142,13 @@ impl Subject {
             PeerMessage::Forwarded { outcome: ForwardOutcome::Placed { index, .. }, .. } => {
                 (MessageKind::Forwarded, None, Some(*index))
             }
-            PeerMessage::Forwarded { outcome: ForwardOutcome::Refused { .. }, .. } => {
-                (MessageKind::Forwarded, None, None)
-            }
+            PeerMessage::Forwarded { .. } => (MessageKind::Forwarded, None, None),
+            PeerMessage::AcceptDigest(accept) => (MessageKind::AcceptDigest, Some(accept.view), Some(accept.index)),
+            PeerMessage::Missing { view, index, .. } => (MessageKind::Missing, Some(*view), Some(*index)),
+            PeerMessage::BatchesAsk { view, .. } => (MessageKind::BatchesAsk, Some(*view), None),
+            PeerMessage::Batches { batches } => (MessageKind::Batches, None, batches.first().map(|batch| batch.0)),
+            PeerMessage::Probe(_) => (MessageKind::Probe, None, None),
+            PeerMessage::ProbeAck(_) => (MessageKind::ProbeAck, None, None),
             PeerMessage::Accepted { view, index, .. } => (MessageKind::Accepted, Some(*view), Some(*index)),
             PeerMessage::Chosen { view, index, .. } => (MessageKind::Chosen, Some(*view), Some(*index)),
             PeerMessage::Heartbeat { view, .. } => (MessageKind::Heartbeat, Some(*view), None),
@@ -313,6 +329,7 @@ impl EventKind {
             | Note::Slow { .. }
             | Note::ReadIndexAnswered { .. }
             | Note::DiskFull { .. }
+            | Note::Shed
             | Note::Whole => return None,
         })
     }

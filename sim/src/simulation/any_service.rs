@@ -103,6 +103,10 @@ impl Service for AnyService {
         delegate!(self, service => service.check(access, request))
     }
 
+    fn is_urgent(&self, request: &[u8]) -> bool {
+        delegate!(self, service => service.is_urgent(request))
+    }
+
     fn watched_keys(&self, watch: &[u8]) -> Result<KeyRange, Objection> {
         delegate!(self, service => service.watched_keys(watch))
     }

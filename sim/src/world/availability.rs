@@ -439,7 +439,7 @@ fn is_outage(refusal: &Refusal) -> bool {
         refusal,
         Refusal::NotLeader { .. }
             | Refusal::NotReady
-            | Refusal::Overloaded
+            | Refusal::Overloaded { .. }
             | Refusal::Deposed { .. }
             | Refusal::NoStorage
     )

@@ -77,7 +77,7 @@ impl World {
                 self.copy.blocks += 1;
             }
             // The member could not read the block now.
-            ClientResponse::Refused { refusal: Refusal::Overloaded, .. } => {}
+            ClientResponse::Refused { refusal: Refusal::Overloaded { .. }, .. } => {}
             _ => return,
         }
         let Some((from, DurableSnapshot { seal, .. })) = self.copy.from.filter(|(from, _)| *from == node) else {

@@ -295,10 +295,10 @@ fn an_overloaded_leader_is_asked_again_before_anybody_else() {
     let mut rig = Rig::new(2);
     rig.in_session();
     for _ in 0..3 {
-        rig.refuse_write(0, 1, Refusal::Overloaded).wake();
+        rig.refuse_write(0, 1, Refusal::OVERLOADED).wake();
     }
     assert_eq!((rig.client.links.current(), rig.script.matches("<- write").count()), (EndpointId(0), 3));
-    rig.refuse_write(0, 1, Refusal::Overloaded);
+    rig.refuse_write(0, 1, Refusal::OVERLOADED);
     assert_eq!(rig.client.links.current(), EndpointId(1));
 }
 
@@ -342,9 +342,11 @@ fn a_node_with_a_round_trip_above_the_attempt_timeout_is_heard_in_the_end() {
     rig.submit(1, Access::Read, Span::secs(10)).up(0);
     // Its answers to reads take 700 ms, and answers in transit are lost when the connection is closed.
     let mut tries = Vec::new();
+    // The next deadline is the inquiry, after half of the time.
+    let timeout = |rig: &Rig| rig.client.deadline().unwrap().since(rig.now).times(2);
     while rig.client.outstanding() > 0 {
         let sent = rig.now;
-        let patience = rig.client.deadline().unwrap().since(sent);
+        let patience = timeout(&rig);
         assert_eq!(rig.script.matches(": p1\n").count(), tries.len() + 1);
         tries.push(patience);
         if patience > Span::millis(700) {
@@ -363,9 +365,9 @@ fn a_node_with_a_round_trip_above_the_attempt_timeout_is_heard_in_the_end() {
     assert_eq!(tries, [100, 200, 400, 800].map(Span::millis));
     // The next answer may take twice as long as this one.
     rig.read(2);
-    assert_eq!(rig.client.deadline(), Some(rig.now + Span::millis(1400)));
+    assert_eq!(timeout(&rig), Span::millis(1400));
     rig.value(0, 2).read(3);
-    assert_eq!(rig.client.deadline(), Some(rig.now + Span::millis(700)));
+    assert_eq!(timeout(&rig), Span::millis(700));
 }
 
 #[test]

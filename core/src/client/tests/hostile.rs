@@ -232,6 +232,11 @@ impl World {
             self.answer(endpoint, life, ClientResponse::Done { tag });
             return;
         }
+        if let ClientRequest::Inquire { request } = request {
+            let is_pending = self.log.iter().any(|pending| pending.request.key() == request);
+            self.answer(endpoint, life, ClientResponse::Progress { request, is_pending });
+            return;
+        }
         if let ClientRequest::Members { tag } = request {
             let told = if self.chance(3) { 1 } else { NODES };
             let members = addresses(told).into_iter().enumerate();
@@ -251,7 +256,7 @@ impl World {
         } else if self.places[endpoint] != self.leader {
             Some(Refusal::NotLeader { leader })
         } else if self.chance(20) {
-            Some(Refusal::Overloaded)
+            Some(Refusal::Overloaded { retry_after: Span::millis(below(&mut self.rng, 3) * 20) })
         } else if self.chance(40) {
             Some(Refusal::Invalid("for the sake of it".into()))
         } else {
@@ -283,8 +288,10 @@ impl World {
     fn execute(&mut self) {
         let now = self.now;
         for pending in self.stray.extract_if(.., |pending| pending.at <= now).collect::<Vec<_>>() {
-            let is_answered_at_once =
-                matches!(pending.request, ClientRequest::Members { .. } | ClientRequest::Suggest { .. });
+            let is_answered_at_once = matches!(
+                pending.request,
+                ClientRequest::Members { .. } | ClientRequest::Suggest { .. } | ClientRequest::Inquire { .. }
+            );
             if self.places[pending.endpoint] == self.leader && !is_answered_at_once {
                 self.log.push(pending);
             }
@@ -306,7 +313,7 @@ impl World {
                 self.sessions.insert(session, Replicated { seen: now, ..Replicated::default() });
                 ClientResponse::Registered { tag: *tag, session, ttl: TTL }
             }
-            ClientRequest::Write { session: id, sequence, acked, payload } => {
+            ClientRequest::Write { session: id, sequence, acked, payload, .. } => {
                 let Some(session) = self.sessions.get_mut(id) else { return refused(Refusal::Expired) };
                 session.seen = now;
                 session.mark = session.mark.max(acked.0);
@@ -351,6 +358,7 @@ impl World {
             | ClientRequest::Unwatch { .. }
             | ClientRequest::Snapshot { .. }
             | ClientRequest::SnapshotBlock { .. }
+            | ClientRequest::Inquire { .. }
             | ClientRequest::Members { .. } => unreachable!("answered at once, or never asked here"),
         }
     }

@@ -4,6 +4,7 @@ mod clusters;
 mod endpoints;
 mod hostile;
 mod outcomes;
+mod overload;
 mod sessions;
 mod watches;
 
@@ -245,10 +246,31 @@ impl Rig {
         self.refuse(endpoint, RequestKey::Tag(tag), refusal)
     }
 
+    /// Answers the last inquiry.
+    fn progress(&mut self, endpoint: usize, is_pending: bool) -> &mut Self {
+        let inquiries = self.sent.iter().filter(|(to, request)| to.0 == endpoint && is_inquiry(request));
+        let request = inquiries.map(|(_, inquiry)| inquiry.key()).next_back().expect("an inquiry was sent there");
+        let said = if is_pending { "pending" } else { "not pending" };
+        self.receive(endpoint, said, ClientResponse::Progress { request, is_pending })
+    }
+
     /// Advances time to the next deadline.
-    fn wake(&mut self) -> &mut Self {
+    fn tick(&mut self) -> &mut Self {
         self.now = self.client.deadline().expect("something is waited for");
         self.step("wake", ClientInput::Wake)
+    }
+
+    /// Advances time until the client does something other than an inquiry. The script leaves those out.
+    fn wake(&mut self) -> &mut Self {
+        loop {
+            let before = self.script.len();
+            self.tick();
+            let mut outputs = self.script[before..].lines().skip(1).peekable();
+            if outputs.peek().is_none() || !outputs.all(|line| line.contains("<- inquire")) {
+                return self;
+            }
+            self.script.truncate(before);
+        }
     }
 
     fn pass(&mut self, span: Span) -> &mut Self {
@@ -292,6 +314,10 @@ fn is_question(request: &ClientRequest) -> bool {
     matches!(request, ClientRequest::Members { .. })
 }
 
+fn is_inquiry(request: &ClientRequest) -> bool {
+    matches!(request, ClientRequest::Inquire { .. })
+}
+
 fn owned(members: &[(u8, &str)]) -> Vec<(u8, String)> {
     members.iter().map(|(node, address)| (*node, address.to_string())).collect()
 }
@@ -308,7 +334,7 @@ fn text(output: &ClientOutput) -> String {
         ClientOutput::Send { endpoint, request } => match request {
             ClientRequest::Hello { tag } => format!("{endpoint} <- hello ({tag})"),
             ClientRequest::Register { tag } => format!("{endpoint} <- register ({tag})"),
-            ClientRequest::Write { session, sequence, acked, payload } => {
+            ClientRequest::Write { session, sequence, acked, payload, .. } => {
                 format!("{endpoint} <- write {session} #{sequence} acked {acked}: {}", quoted(payload))
             }
             ClientRequest::Read { tag, payload } => format!("{endpoint} <- read ({tag}): {}", quoted(payload)),
@@ -331,6 +357,7 @@ fn text(output: &ClientOutput) -> String {
                 format!("{endpoint} <- watch ({tag}) from {from}, credit {credit}: {}", quoted(payload))
             }
             ClientRequest::WatchCredit { tag, credit } => format!("{endpoint} <- credit ({tag}) {credit}"),
+            ClientRequest::Inquire { request } => format!("{endpoint} <- inquire {request}"),
             ClientRequest::Unwatch { tag } => format!("{endpoint} <- unwatch ({tag})"),
             ClientRequest::Snapshot { .. }
             | ClientRequest::SnapshotBlock { .. }

@@ -65,19 +65,20 @@ fn h15_a_refusal_after_a_timeout_leaves_the_outcome_unknown() {
 #[test]
 fn h15_a_late_refusal_of_an_earlier_try_settles_nothing_while_another_is_open() {
     let mut rig = Rig::new(2);
-    // A second write keeps e0 in use, and an answer keeps its connection from being closed as silent.
+    // A second write keeps e0 in use, and the first one is lost on a connection that is not silent.
     rig.in_session();
-    rig.pass(Span::millis(500)).write(1).members(0, &[]).pass(Span::millis(500)).up(1).wake();
+    rig.pass(Span::millis(500)).write(1).progress(0, false).pass(Span::millis(500)).up(1).wake();
     rig.refuse_write(0, 1, NOBODY_LEADS).refuse_write(1, 1, NOBODY_LEADS).pass(Span::secs(20));
     rig.check(expect![[r#"
         > 500ms pass
+          e0 <- inquire session=1/0 sequence=1
         > submit o1 Write
           e0 <- write 1/0 #2 acked 0: p1
-        > e0 says n0 of cluster 1 of 3
-          (Ignored(Unasked))
+        > e0 says not pending
         > 500ms pass
           (TimedOut { endpoint: EndpointId(0) })
           (Moved { to: EndpointId(1), redirected: false })
+          e0 <- inquire session=1/0 sequence=2
           connect e1
         > e1 is up as n1
         > wake
@@ -217,7 +218,7 @@ fn unexpected_answers_are_traced_and_change_nothing() {
 fn a_participant_read_is_tried_as_such_once_and_a_stale_one_always() {
     let mut rig = Rig::new(2);
     rig.read_as(1, ReadMode::Participant).read_as(2, ReadMode::Stale).up(0);
-    rig.refuse_read(0, 1, NOBODY_LEADS).refuse_read(0, 2, Refusal::Overloaded).up(1).wake().wake();
+    rig.refuse_read(0, 1, NOBODY_LEADS).refuse_read(0, 2, Refusal::OVERLOADED).up(1).wake().wake();
     rig.check(expect![[r#"
         > submit o1 participant read
           connect e0

@@ -110,6 +110,7 @@ fn a_registration_under_way_is_awaited_for_the_writes_to_come() {
           e0 <- register (2)
         > wake
           o1 not done: no member answered in time
+          e0 <- inquire tag=2
         > e0 says registered 1/0
           (Registered { session: 1/0 })
         > submit o2 Write
@@ -122,7 +123,7 @@ fn writes_without_a_session_end_with_the_reason() {
     let mut rig = Rig::new(1);
     rig.submit(1, Access::Write, Span::millis(20)).up(0);
     let registration = RequestKey::Tag(rig.session_request_tag(0));
-    rig.refuse(0, registration, Refusal::Overloaded).pass(Span::millis(20));
+    rig.refuse(0, registration, Refusal::OVERLOADED).pass(Span::millis(20));
     rig.check(expect![[r#"
         > submit o1 Write
           connect e0

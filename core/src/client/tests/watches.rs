@@ -79,7 +79,7 @@ fn a_watch_goes_on_at_another_member_from_the_revision_it_has_reached() {
 #[test]
 fn a_watch_ends_only_if_no_member_can_serve_it() {
     let mut rig = Rig::new(1);
-    rig.watch(1, 5).up(0).refuse_watch(0, 1, Refusal::Overloaded).wake();
+    rig.watch(1, 5).up(0).refuse_watch(0, 1, Refusal::OVERLOADED).wake();
     rig.refuse_watch(0, 1, Refusal::Compacted { oldest: Revision(8) });
     rig.watch(2, 1).close();
     rig.check(expect![[r#"

@@ -159,7 +159,7 @@ impl Watches {
             reported: from,
         };
         if self.bytes + watch.weight() > BYTES_MAX {
-            return Err(Refusal::Overloaded);
+            return Err(Refusal::OVERLOADED);
         }
         if self.watches.is_empty() {
             self.seen = service.revision();

@@ -98,7 +98,7 @@ impl Answer {
             Answer::Registered { .. } | Answer::Done | Answer::Reply { .. } => None,
             Answer::Stale => Some(Refusal::Stale),
             Answer::Expired => Some(Refusal::Expired),
-            Answer::OutOfWindow | Answer::Overloaded => Some(Refusal::Overloaded),
+            Answer::OutOfWindow | Answer::Overloaded => Some(Refusal::OVERLOADED),
         }
     }
 }
@@ -241,6 +241,12 @@ impl<S: Service> Machine<S> {
             }
         });
         answer.unwrap_or(Answer::Expired)
+    }
+
+    /// Whether no later copy of a write can be executed, because it was executed or its client has given it up.
+    pub fn has_executed(&self, session: SessionId, sequence: Sequence) -> bool {
+        let lookup = self.sessions.replies(session).map(|replies| replies.look_up(sequence));
+        matches!(lookup, Some(Lookup::Kept(_) | Lookup::Stale))
     }
 
     /// Checks whether a request may be proposed ([`Access::Write`]) or evaluated ([`Access::Read`]).

@@ -154,6 +154,10 @@ impl Sessions {
         Some(result)
     }
 
+    pub fn replies(&self, id: SessionId) -> Option<&Replies> {
+        self.open.get(&id).map(|session| &session.replies)
+    }
+
     /// No session expires before this log time.
     pub fn next_expiry(&self) -> Option<Time> {
         self.due.first().map(|&(due, _)| due)

@@ -327,7 +327,7 @@ fn the_table_of_sessions_is_bounded_and_a_newcomer_ends_nobody() {
     let answers = log.apply_batch(&batch.finish(Stamp::of_nobody(Time(0))));
     assert_eq!(answers.iter().filter(|answer| **answer == Answer::Overloaded).count(), 1);
     assert_eq!((answers.last(), log.machine.sessions()), (Some(&Answer::Overloaded), SESSIONS_MAX));
-    assert_eq!(Answer::Overloaded.refusal(), Some(Refusal::Overloaded));
+    assert_eq!(Answer::Overloaded.refusal(), Some(Refusal::OVERLOADED));
     let request = log.request(0, 1, 0);
     assert_eq!(log.one(request), reply(1, true));
     log.apply(100, &[]);

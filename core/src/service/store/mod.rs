@@ -276,6 +276,10 @@ impl Service for Store {
         self.check_sizes(List::new(request))
     }
 
+    fn is_urgent(&self, request: &[u8]) -> bool {
+        request::is_refresh(request)
+    }
+
     fn watched_keys(&self, watch: &[u8]) -> Result<KeyRange, Objection> {
         let Some(Watch { keys, .. }) = Watch::from_bytes(watch) else {
             return Err(Objection::Invalid("the bytes are not a watch of the store".to_string()));

@@ -168,7 +168,7 @@ async fn snapshot_block(call: &Call, seal: SnapshotSeal, number: u64) -> Result<
     loop {
         match call.ask(|tag| ClientRequest::SnapshotBlock { tag, seal, number }).await? {
             ClientResponse::SnapshotBlock { payload, .. } => return Ok(payload),
-            ClientResponse::Refused { refusal: Refusal::Overloaded, .. } => call.pause(RETRY_AFTER).await,
+            ClientResponse::Refused { refusal: Refusal::Overloaded { .. }, .. } => call.pause(RETRY_AFTER).await,
             ClientResponse::Refused { refusal, .. } => return Err(refusal.into()),
             // The member has another snapshot by now.
             _ => return Err(error::SNAPSHOT_REPLACED),

@@ -163,7 +163,7 @@ pub(super) async fn change(call: &Call, watch: Watch<'_>, from: Revision) -> Res
                 call.unwatch(watch);
                 return Ok(());
             }
-            News::WatchRefused { watch: of, refusal: Refusal::Overloaded } if of == watch => {
+            News::WatchRefused { watch: of, refusal: Refusal::Overloaded { .. } } if of == watch => {
                 return Err(error::TOO_MANY_REQUESTS);
             }
             News::WatchRefused { watch: of, .. } if of == watch => retry_at = Some(call.now() + RETRY_AFTER),

@@ -265,7 +265,7 @@ impl Stream<'_> {
         watch.tag = None;
         let compacted = match refusal {
             Refusal::Compacted { oldest } => oldest.0.cast_signed(),
-            Refusal::Invalid(_) | Refusal::TooLarge { .. } | Refusal::Overloaded => 0,
+            Refusal::Invalid(_) | Refusal::TooLarge { .. } | Refusal::Overloaded { .. } => 0,
             _ => {
                 watch.reopen_at = self.call.now() + watch.pause;
                 watch.pause = Span((2 * watch.pause.0).min(RETRY_MAX.0));
@@ -276,7 +276,7 @@ impl Stream<'_> {
         self.forget(id);
         let cancel_reason = match refusal {
             Refusal::Compacted { .. } => error::COMPACTED.text.into_owned(),
-            Refusal::Overloaded => error::TOO_MANY_REQUESTS.text.into_owned(),
+            Refusal::Overloaded { .. } => error::TOO_MANY_REQUESTS.text.into_owned(),
             _ => refusal.to_string(),
         };
         let ended = WatchResponse {

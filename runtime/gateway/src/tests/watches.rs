@@ -128,7 +128,7 @@ fn a_refused_watch_is_opened_again_less_and_less_often() {
     world.put("a", "1");
     assert_eq!(told(&mut stream, &mut world), ["0 +a@2 r2"]);
     // Without room for it, the client has to know.
-    refuse(&mut world, &Refusal::Overloaded);
+    refuse(&mut world, &Refusal::OVERLOADED);
     assert_eq!(told(&mut stream, &mut world), ["0 canceled r2"]);
 }
 

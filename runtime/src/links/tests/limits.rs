@@ -34,10 +34,16 @@ fn surplus_connections_are_refused_until_a_place_is_free() {
     let mut third = side.connect();
     let read = ClientRequest::Read { tag: 5, payload: Bytes::from_static(b"x") };
     let session = SessionId { index: ios_core::ids::Index(1), position: 0 };
-    let write = ClientRequest::Write { session, sequence: Sequence(1), acked: Sequence(0), payload: Bytes::new() };
+    let write = ClientRequest::Write {
+        session,
+        sequence: Sequence(1),
+        acked: Sequence(0),
+        timeout: Span::FOREVER,
+        payload: Bytes::new(),
+    };
     third.write_all(&[frame(&read), frame(&write)].concat()).unwrap();
     side.turns(3);
-    let refused = |request| ClientResponse::Refused { request, refusal: Refusal::Overloaded };
+    let refused = |request| ClientResponse::Refused { request, refusal: Refusal::OVERLOADED };
     assert_eq!(heard(&mut third), [refused(RequestKey::Tag(5)), refused(RequestKey::Write(session, Sequence(1)))]);
     assert!(side.inputs.is_empty(), "the node hears nothing of it: {:?}", side.inputs);
 

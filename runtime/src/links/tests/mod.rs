@@ -15,6 +15,7 @@ use ios_core::{
     ids::{ConnectionId, DiskNonce, Incarnation, NodeId, NodeSet, View},
     interface::Input,
     message::{ClientRequest, ClientResponse, Hello, PeerMessage},
+    options::Options,
     time::{Span, Time},
     wire::{Encoder, FrameReader, Framed, SmallPayloads, checksum},
 };
@@ -243,7 +244,7 @@ impl PeerSide {
     fn named(id: u8, addresses: &BTreeMap<NodeId, String>, listener: TcpListener) -> Self {
         let poll = Poll::new().unwrap();
         let waker = Arc::new(Waker::new(poll.registry(), Source::Waker.token()).unwrap());
-        let mut peers = Peers::new(NodeId(id), addresses, listener, &waker, Time(1));
+        let mut peers = Peers::new(NodeId(id), addresses, &Options::default(), listener, &waker, Time(1));
         poll.registry().register(peers.listener(), Source::PeerListener.token(), Interest::READABLE).unwrap();
         Self { id: NodeId(id), poll, peers, inputs: VecDeque::new() }
     }
@@ -272,7 +273,7 @@ impl PeerSide {
 
     fn send(&mut self, to: NodeId, message: &PeerMessage) {
         let mut encoder = Encoder::default();
-        self.peers.send(NodeSet::only(to), encoder.encode(message).unwrap());
+        self.peers.send(Time(1), NodeSet::only(to), encoder.encode(message).unwrap(), message.is_bulk());
     }
 
     fn hears(&self, peer: u8, message: &PeerMessage) -> bool {
@@ -343,7 +344,12 @@ fn messages_to_several_peers_reach_each_in_order_and_complete() {
     let mut encoder = Encoder::default();
     let mut ask = |leader: &mut PeerSide, rounds: std::ops::Range<u64>| {
         for round in rounds {
-            leader.peers.send([NodeId(1), NodeId(2)].into_iter().collect(), encoder.encode(&question(round)).unwrap());
+            leader.peers.send(
+                Time(1),
+                [NodeId(1), NodeId(2)].into_iter().collect(),
+                encoder.encode(&question(round)).unwrap(),
+                false,
+            );
         }
         leader.peers.flush(Time(1), &mut leader.inputs);
     };
@@ -466,7 +472,9 @@ fn a_full_queue_drops_messages_and_keeps_the_link() {
     let mut now = Time(1);
     run(&mut [&mut low, &mut high], &mut now, |sides| sides[0].links(1, true) == 1);
     let megabyte = [Bytes::from(vec![0; 1 << 20])];
-    (0..100).for_each(|_| low.peers.send(NodeSet::only(NodeId(1)), &megabyte));
-    assert_eq!(low.peers.dropped(), 36, "64 of 100 fit");
+    (0..100).for_each(|_| low.peers.send(now, NodeSet::only(NodeId(1)), &megabyte, true));
+    assert_eq!(low.peers.dropped(), 36, "64 of 100 bulk frames fit");
+    (0..100).for_each(|_| low.peers.send(now, NodeSet::only(NodeId(1)), &megabyte, false));
+    assert_eq!(low.peers.dropped(), 36 + 84, "16 of 100 control frames fit");
     assert_eq!(low.links(1, false), 0);
 }

@@ -296,7 +296,7 @@ fn a_participant_read_that_asked_too_few_or_sees_too_little_is_found() {
 fn a_refused_repetition_takes_nothing_from_the_read_that_waits() {
     let (view, connection) = (view(1, N0), ConnectionId(3));
     let read = ClientRequest::Read { tag: 5, payload: "".into() };
-    let refused = ClientResponse::Refused { request: RequestKey::Tag(5), refusal: Refusal::Overloaded };
+    let refused = ClientResponse::Refused { request: RequestKey::Tag(5), refusal: Refusal::OVERLOADED };
     let answer = ClientResponse::Read { tag: 5, revision: Revision(0), payload: "".into() };
     for (answers, good) in [(1, true), (2, false)] {
         let mut play = Play::led(N0, N1, 1);

@@ -202,7 +202,7 @@ fn promise(view: View, entries: Vec<PromiseEntry>) -> Promise {
 
 fn entry(index: u64, accepted: Option<(View, u64)>) -> PromiseEntry {
     let accepted = accepted.map(|(view, number)| (view, batch(number)));
-    PromiseEntry { index: Index(index), accepted, committed: false, unknown: None, certain: true }
+    PromiseEntry { index: Index(index), accepted, omitted: None, committed: false, unknown: None, certain: true }
 }
 
 #[test]

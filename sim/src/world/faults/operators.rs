@@ -15,6 +15,7 @@ use ios_core::{
     interface::Input,
     message::{ClientRequest, ClientResponse, Refusal, RequestKey},
     service::store::{Operation, request},
+    time::Span,
 };
 
 /// The tag of every transfer command.
@@ -106,7 +107,13 @@ impl World {
         let records = self.records.iter().zip(operations).filter(|(_, operation)| answered(operation));
         let mut writes = records.filter_map(|(Record { key, request, .. }, _)| {
             let (session, sequence) = (*key)?;
-            Some(ClientRequest::Write { session, sequence, acked: Sequence(0), payload: request.clone() })
+            Some(ClientRequest::Write {
+                session,
+                sequence,
+                acked: Sequence(0),
+                timeout: Span::FOREVER,
+                payload: request.clone(),
+            })
         });
         let first = writes.next();
         let last = writes.last();

@@ -1,0 +1,33 @@
+//! The client's budget for retries of writes that were refused for overload: a token bucket.
+//!
+//! Each success earns one retry, and so does each interval of time. So retries at most double the load that succeeds,
+//! and a cluster that serves nothing gets a trickle. The budget only delays: a write waits for it until its deadline.
+
+use crate::time::{Span, Time};
+
+/// The most retries that can be saved up.
+const TOKENS_MAX: u64 = 16;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct RetryBudget {
+    /// Tokens that are missing in the bucket.
+    spent: u64,
+    /// Time has been credited up to here.
+    credited: Time,
+}
+
+impl RetryBudget {
+    pub fn earn(&mut self) {
+        self.spent = self.spent.saturating_sub(1);
+    }
+
+    /// Takes a token, if there is one. Time earns one in each `interval`.
+    pub fn spend(&mut self, now: Time, interval: Span) -> bool {
+        let earned = now.since(self.credited).0 / interval.0;
+        self.credited = self.credited + interval.times(earned);
+        self.spent = self.spent.saturating_sub(earned);
+        let has_token = self.spent < TOKENS_MAX;
+        self.spent += u64::from(has_token);
+        has_token
+    }
+}

@@ -1,0 +1,109 @@
+//! Scripts of a client whose node is slow or overloaded.
+
+use super::*;
+use expect_test::expect;
+
+const BUSY: Refusal = Refusal::Overloaded { retry_after: Span::millis(400) };
+
+#[test]
+fn a_write_is_not_repeated_while_the_node_works_on_it() {
+    let mut rig = Rig::new(3);
+    rig.in_session().tick().progress(0, true).tick().progress(0, true).tick().progress(0, true);
+    assert!(rig.now > Time::ZERO + options().try_timeout);
+    rig.tick().progress(0, false).tick().check(expect![[r#"
+        > wake
+          e0 <- inquire session=1/0 sequence=1
+        > e0 says pending
+        > wake
+          e0 <- inquire session=1/0 sequence=1
+        > e0 says pending
+        > wake
+          e0 <- inquire session=1/0 sequence=1
+        > e0 says pending
+        > wake
+          e0 <- inquire session=1/0 sequence=1
+        > e0 says not pending
+        > wake
+          (TimedOut { endpoint: EndpointId(0) })
+          (Moved { to: EndpointId(1), redirected: false })
+          connect e1
+          disconnect e0
+    "#]]);
+}
+
+#[test]
+fn a_write_is_not_repeated_while_its_inquiry_waits_on_a_connection_that_moves() {
+    let mut rig = Rig::new(3);
+    rig.in_session();
+    for _ in 0..4 {
+        rig.pass(Span::millis(700)).step("bytes arrive", ClientInput::Receiving { endpoint: EndpointId(0) });
+    }
+    rig.written(0, 1, 1).check(expect![[r#"
+        > 700ms pass
+          e0 <- inquire session=1/0 sequence=1
+        > bytes arrive
+        > 700ms pass
+          e0 <- inquire session=1/0 sequence=1
+        > bytes arrive
+        > 700ms pass
+        > bytes arrive
+        > 700ms pass
+          e0 <- inquire session=1/0 sequence=1
+        > bytes arrive
+        > e0 says written 1/0 #1
+          o0 done at 1: OK
+    "#]]);
+}
+
+#[test]
+fn a_write_carries_its_remaining_time_and_returns_after_the_hint() {
+    let mut rig = Rig::new(3);
+    rig.in_session().refuse_write(0, 1, BUSY).tick();
+    let waited = rig.now.since(Time::ZERO);
+    assert!((Span::millis(400)..Span::millis(820)).contains(&waited), "{waited}");
+    let Some((EndpointId(0), ClientRequest::Write { timeout, .. })) = rig.sent.last() else { panic!("{}", rig.script) };
+    assert_eq!(*timeout + waited, Span::secs(10));
+}
+
+#[test]
+fn a_refused_write_is_not_done_as_soon_as_no_retry_fits() {
+    let mut rig = Rig::new(3);
+    rig.in_session().written(0, 1, 1).submit(1, Access::Write, Span::millis(700));
+    rig.refuse_write(0, 2, BUSY).check(expect![[r#"
+        > e0 says written 1/0 #1
+          o0 done at 1: OK
+        > submit o1 Write
+          e0 <- write 1/0 #2 acked 1: p1
+        > e0 says refused: overloaded: too many requests are waiting
+          o1 not done: no member accepted it in time; last refusal: overloaded: too many requests are waiting
+    "#]]);
+}
+
+#[test]
+fn retries_stay_within_their_budget_and_keep_the_session_and_the_leader() {
+    let mut rig = Rig::with(3, ClientOptions::default());
+    rig.in_session().written(0, 1, 1);
+    (1..=64).for_each(|operation| _ = rig.submit(operation, Access::Write, Span::secs(60)));
+    let (mut answered, mut writes, mut keep_alives) = (2, 0, 0);
+    while rig.now < Time::ZERO + Span::secs(40) {
+        answered += 1;
+        while rig.sent.len() <= answered {
+            rig.tick();
+        }
+        match rig.sent[answered].clone() {
+            (EndpointId(0), ClientRequest::Write { sequence, .. }) => {
+                writes += 1;
+                rig.refuse_write(0, sequence.0, BUSY);
+            }
+            (EndpointId(0), ClientRequest::KeepAlive { .. }) => {
+                keep_alives += 1;
+                rig.done(0);
+            }
+            other => panic!("{other:?}"),
+        }
+    }
+    // First attempts, the full bucket, and two tokens a second.
+    assert!((64 + 60..=64 + 16 + 81).contains(&writes), "{writes} writes");
+    assert_eq!(keep_alives, 4);
+    assert!(!rig.script.contains("GaveUpSession"));
+}

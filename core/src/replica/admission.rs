@@ -1,0 +1,462 @@
+//! Admission control: the queue in which commands wait for the send window, at a leader and at a follower that
+//! forwards them.
+//!
+//! - *Flow control.* Commands leave within a [send window](crate::send_window). So under overload they wait here,
+//!   where they can still be refused, and not in the log, on links and on disks, where everything waits behind them.
+//! - *Admission by delay.* A command is refused if the queue before it needs more than half of its remaining time, or
+//!   more than [`DELAY_MAX`] election timeouts. A command that has waited for three quarters of its time is refused
+//!   too, so that its client hears of it in time, and the bottleneck works only for clients that still wait.
+//! - *Urgent commands* keep sessions and leases alive. They leave first and outside the window, within a share for each
+//!   caller and a share of the window. Beyond the first share they are ordinary commands.
+//!
+//! # Why it is safe
+//! A refused command has never left this queue, so this attempt is not done. The client knows whether it has made
+//! others (H15). Commands of one session may be executed in any order, so one may overtake another.
+
+use super::{
+    forwarding::{self, origin_of},
+    turn::Turn,
+};
+use crate::{
+    batch::Command,
+    ids::{ConnectionId, Incarnation, NodeId},
+    interface::{Note, Output},
+    message::{ClientResponse, Refusal, RequestKey},
+    options::Options,
+    send_window::{SendWindow, WINDOW_MIN},
+    time::{Span, Time},
+};
+use alloc::collections::{BTreeMap, VecDeque};
+use bytes::Bytes;
+
+/// No more commands are queued beyond this many bytes: the limit on their number alone would not bound memory.
+pub const QUEUE_BYTES_MAX: usize = 64 << 20;
+/// The largest send window in bytes.
+const WINDOW_MAX: u64 = 32 << 20;
+/// The target delay of the window is a quarter of the election timeout, and at most this, because a refresh of a lease
+/// waits for the window before it.
+const TARGET_MAX: Span = Span::millis(125);
+/// The longest expected delay in the queue, in election timeouts.
+const DELAY_MAX: u64 = 4;
+/// The commands of a client are not urgent while it has this many bytes of urgent ones in the queue.
+const URGENT_SHARE: usize = 16 << 10;
+
+/// The recipient of a command's result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Waiter {
+    /// A client that is connected to this node.
+    Client {
+        connection: ConnectionId,
+        request: RequestKey,
+        /// When the request arrived.
+        at: Time,
+    },
+    /// A follower that forwarded the command and answers its client itself.
+    Forwarder {
+        node: NodeId,
+        /// Identifies the `Forward` message.
+        nonce: (Incarnation, u64),
+        /// Position of the command in that message.
+        place: u32,
+        /// Set if the command is a write.
+        write: Option<RequestKey>,
+    },
+}
+
+impl Waiter {
+    /// Whether `command` can be the one that this client waits for. Only writes can be told apart.
+    pub(super) fn asked_for(&self, command: &Command<&[u8]>) -> bool {
+        self.connection().is_some() && self.write() == command.write()
+    }
+
+    /// The session and sequence number, if it waits for a write.
+    #[inline]
+    pub(super) fn write(&self) -> Option<RequestKey> {
+        match *self {
+            Waiter::Client { request: request @ RequestKey::Write(..), .. } => Some(request),
+            Waiter::Client { .. } => None,
+            Waiter::Forwarder { write, .. } => write,
+        }
+    }
+
+    /// The follower, the message and the position in which the command was forwarded.
+    pub(super) fn forwarded_as(&self) -> Option<(NodeId, (Incarnation, u64), u32)> {
+        match *self {
+            Waiter::Forwarder { node, nonce, place, .. } => Some((node, nonce, place)),
+            Waiter::Client { .. } => None,
+        }
+    }
+
+    /// The client's connection, unless the command was forwarded.
+    pub(super) fn connection(&self) -> Option<ConnectionId> {
+        match self {
+            Waiter::Client { connection, .. } => Some(*connection),
+            Waiter::Forwarder { .. } => None,
+        }
+    }
+}
+
+/// A command, and the terms under which its client waits.
+#[derive(Clone, Debug)]
+pub struct Request {
+    pub waiter: Waiter,
+    pub command: Command,
+    /// When the client stops waiting.
+    pub deadline: Time,
+    pub is_urgent: bool,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Queued {
+    pub(super) request: Request,
+    arrived: Time,
+    /// Ascending in each queue.
+    number: u64,
+    /// The connection whose share of urgent commands it uses.
+    share: Option<ConnectionId>,
+}
+
+impl Queued {
+    #[inline]
+    fn is_expired(&self, now: Time) -> bool {
+        now.since(self.arrived).0 > self.request.deadline.since(self.arrived).0 / 4 * 3
+    }
+}
+
+/// The room that is left in a batch.
+pub(super) struct Room {
+    commands: usize,
+    bytes: usize,
+    /// The origin of its commands, once it has one: see [`origin_of`].
+    pub(super) origin: Option<Option<NodeId>>,
+}
+
+impl Room {
+    pub(super) fn new(commands: usize, bytes: usize) -> Self {
+        Self { commands, bytes, origin: None }
+    }
+
+    /// Reserves room for a request. The first one always fits.
+    #[inline]
+    fn reserve(&mut self, options: &Options, request: &Request) -> bool {
+        let (origin, size) = (origin_of(options, request.waiter), request.command.size());
+        let fits = self.origin.is_none_or(|first| first == origin && self.commands > 0 && size <= self.bytes);
+        if fits {
+            *self = Self { commands: self.commands - 1, bytes: self.bytes.saturating_sub(size), origin: Some(origin) };
+        }
+        fits
+    }
+}
+
+/// Commands that have not left this node.
+#[derive(Clone, Debug)]
+pub(super) struct Backlog {
+    urgent: VecDeque<Queued>,
+    ordinary: VecDeque<Queued>,
+    /// Bytes of the commands in both queues.
+    bytes: usize,
+    last_number: u64,
+    /// The number of each write, from its arrival until [`Backlog::finish`].
+    writes: BTreeMap<RequestKey, u64>,
+    /// Bytes in `urgent`, by connection. A follower has limited its own clients.
+    shares: BTreeMap<ConnectionId, usize>,
+    window: SendWindow,
+    /// Number and bytes of the urgent commands in flight, which the window does not count.
+    urgent_flights: VecDeque<(u64, u64)>,
+    urgent_in_flight: u64,
+}
+
+impl Backlog {
+    pub(super) fn new(options: &Options) -> Self {
+        let target = Span(options.election_timeout.0 / 4).min(TARGET_MAX);
+        Self {
+            urgent: VecDeque::new(),
+            ordinary: VecDeque::new(),
+            bytes: 0,
+            last_number: 0,
+            writes: BTreeMap::new(),
+            shares: BTreeMap::new(),
+            window: SendWindow::new(target, options.election_timeout, WINDOW_MAX),
+            urgent_flights: VecDeque::new(),
+            urgent_in_flight: 0,
+        }
+    }
+
+    #[inline]
+    pub(super) fn len(&self) -> usize {
+        self.urgent.len() + self.ordinary.len()
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(super) fn window(&self) -> &SendWindow {
+        &self.window
+    }
+
+    /// When the command arrived that has waited longest.
+    #[inline]
+    pub(super) fn since(&self) -> Option<Time> {
+        Time::earlier(self.urgent.front().map(|it| it.arrived), self.ordinary.front().map(|it| it.arrived))
+    }
+
+    /// Whether ordinary commands wait for longer than the window is meant to take.
+    #[inline]
+    pub(super) fn is_standing(&self, now: Time) -> bool {
+        self.ordinary.front().is_some_and(|first| now.since(first.arrived) > self.window.target())
+    }
+
+    // ---- Arrival.
+
+    /// Whether a write is queued here, or has left and is not finished.
+    #[inline]
+    pub(super) fn has(&self, write: RequestKey) -> bool {
+        self.writes.contains_key(&write)
+    }
+
+    /// Gives the place of a queued write to a later attempt. Returns the waiter of the earlier one, if it is queued.
+    pub(super) fn take_over(&mut self, write: RequestKey, request: &Request) -> Option<Waiter> {
+        let number = *self.writes.get(&write)?;
+        let queued = [&mut self.urgent, &mut self.ordinary].into_iter().find_map(|queue| {
+            let place = queue.binary_search_by_key(&number, |queued| queued.number).ok()?;
+            queue.get_mut(place)
+        })?;
+        queued.request.deadline = request.deadline;
+        Some(core::mem::replace(&mut queued.request.waiter, request.waiter))
+    }
+
+    /// Queues a request, or refuses it. `others` is the number of further commands that count against `queue_max`.
+    #[inline]
+    pub(super) fn admit(&mut self, turn: &mut Turn, options: &Options, others: usize, mut request: Request) {
+        let (size, connection) = (request.command.size(), request.waiter.connection());
+        request.is_urgent = request.is_urgent
+            && connection.and_then(|connection| self.shares.get(&connection)).is_none_or(|used| *used < URGENT_SHARE);
+        if let Some(retry_after) = self.excess(turn.now, options, others, &request) {
+            return shed(turn, request.waiter, retry_after);
+        }
+        if let Command::Request { payload, .. } = &mut request.command
+            && self.len() >= options.max_batch
+            && size < WINDOW_MIN as usize
+        {
+            // It will wait, and must not keep the whole buffer in which it was received.
+            *payload = Bytes::copy_from_slice(payload);
+        }
+        self.last_number += 1;
+        self.bytes += size;
+        if let Some(write) = request.waiter.write() {
+            self.writes.insert(write, self.last_number);
+        }
+        let share = connection.filter(|_| request.is_urgent);
+        if let Some(connection) = share {
+            *self.shares.entry(connection).or_default() += size;
+        }
+        let queue = if request.is_urgent { &mut self.urgent } else { &mut self.ordinary };
+        queue.push_back(Queued { request, arrived: turn.now, number: self.last_number, share });
+    }
+
+    /// The time after which the queue may have room for a request; `None` if it has room now.
+    #[inline]
+    fn excess(&self, now: Time, options: &Options, others: usize, request: &Request) -> Option<Span> {
+        // Ordinary commands cannot take the room of urgent ones.
+        let is_full = match request.is_urgent {
+            true => self.urgent.len() >= options.queue_max || self.bytes >= QUEUE_BYTES_MAX + QUEUE_BYTES_MAX / 16,
+            false => self.len() + others >= options.queue_max || self.bytes >= QUEUE_BYTES_MAX,
+        };
+        if request.is_urgent || !self.is_standing(now) {
+            return is_full.then_some(Span::ZERO);
+        }
+        let longest = options.election_timeout.times(DELAY_MAX);
+        let bound = Span(request.deadline.since(now).0 / 2).min(longest);
+        // Without a measured rate, the last delay is the best guess at the next one.
+        let waited = now.since(self.ordinary[0].arrived);
+        let ahead = self.window.time_for((self.bytes + request.command.size()) as u64);
+        let delay = ahead.filter(|_| waited <= longest.times(2)).unwrap_or(waited);
+        (is_full || delay > bound).then(|| Span(delay.0 / 2).min(options.election_timeout))
+    }
+
+    // ---- Departure.
+
+    #[inline]
+    pub(super) fn may_send_urgent(&self) -> bool {
+        !self.urgent.is_empty() && self.urgent_in_flight < self.urgent_limit()
+    }
+
+    fn urgent_limit(&self) -> u64 {
+        (self.window.capacity() / 2).max(WINDOW_MIN)
+    }
+
+    /// Whether the window has room for the next ordinary command. An empty window has room for any.
+    #[inline]
+    pub(super) fn may_send_ordinary(&self, now: Time) -> bool {
+        let in_flight = self.window.in_flight();
+        let fits = |size| in_flight == 0 || in_flight + size as u64 <= self.window.limit(now);
+        self.ordinary.front().is_some_and(|first| fits(first.request.command.size()))
+    }
+
+    /// The bytes at which a batch is full. Several batches share a window, so that links and disks work at once.
+    #[inline]
+    fn batch_bytes(&self, options: &Options) -> usize {
+        options.max_batch_bytes.min((self.window.capacity() / 4).max(WINDOW_MIN) as usize)
+    }
+
+    /// Whether a batch would gain nothing by waiting for more commands.
+    #[inline]
+    pub(super) fn fills_a_batch(&self, options: &Options) -> bool {
+        let origin = |queued: Option<&Queued>| queued.map(|queued| origin_of(options, queued.request.waiter));
+        self.len() >= options.max_batch
+            || self.len() > 1 && self.bytes > self.batch_bytes(options)
+            || origin(self.ordinary.front()) != origin(self.ordinary.back())
+    }
+
+    /// Passes urgent commands to `take`, as far as `room` and their share of the window permit. They are in flight
+    /// under `number`.
+    pub(super) fn take_urgent(
+        &mut self,
+        options: &Options,
+        number: u64,
+        room: &mut Room,
+        mut take: impl FnMut(Queued),
+    ) {
+        let before = self.urgent_in_flight;
+        while self.may_send_urgent()
+            && let Some(queued) = self.urgent.pop_front_if(|queued| room.reserve(options, &queued.request))
+        {
+            self.urgent_in_flight += queued.request.command.size() as u64;
+            self.release(&queued);
+            take(queued);
+        }
+        if self.urgent_in_flight > before {
+            self.urgent_flights.push_back((number, self.urgent_in_flight - before));
+        }
+    }
+
+    /// Passes ordinary commands to `take`, as far as `room` and the window permit. They are in flight under `number`.
+    /// Returns their bytes.
+    pub(super) fn take_ordinary(
+        &mut self,
+        turn: &mut Turn,
+        options: &Options,
+        number: u64,
+        room: &mut Room,
+        mut take: impl FnMut(Queued),
+    ) -> u64 {
+        if !self.may_send_ordinary(turn.now) {
+            return 0;
+        }
+        let free = self.window.limit(turn.now).saturating_sub(self.window.in_flight());
+        let (most, mut bytes) = (self.batch_bytes(options).min(free as usize), 0);
+        loop {
+            self.expire_first(turn);
+            let fits = |queued: &mut Queued| bytes == 0 || bytes + queued.request.command.size() <= most;
+            let next = self.ordinary.pop_front_if(|queued| fits(queued) && room.reserve(options, &queued.request));
+            let Some(queued) = next else { break };
+            bytes += queued.request.command.size();
+            take(queued);
+        }
+        self.bytes -= bytes;
+        if bytes > 0 {
+            self.window.send(turn.now, number, bytes as u64);
+        }
+        bytes as u64
+    }
+
+    /// The commands up to `number` have passed the bottleneck.
+    #[inline]
+    pub(super) fn acknowledge(&mut self, now: Time, number: u64) {
+        self.window.acknowledge(now, number);
+        self.acknowledge_urgent(number);
+    }
+
+    /// The urgent commands up to `number` have passed the bottleneck.
+    #[inline]
+    pub(super) fn acknowledge_urgent(&mut self, number: u64) {
+        while let Some((_, bytes)) = self.urgent_flights.pop_front_if(|(sent, _)| *sent <= number) {
+            self.urgent_in_flight -= bytes;
+        }
+    }
+
+    /// Forgets a command that has left, because its client gets an answer or is gone.
+    #[inline]
+    pub(super) fn finish(&mut self, waiter: &Waiter) {
+        if let Some(write) = waiter.write() {
+            self.writes.remove(&write);
+        }
+    }
+
+    // ---- Removal.
+
+    /// Refuses expired commands, until the first ordinary one is not.
+    #[inline]
+    pub(super) fn expire_first(&mut self, turn: &mut Turn) {
+        while let Some(queued) = self.ordinary.pop_front_if(|first| first.is_expired(turn.now)) {
+            self.release(&queued);
+            self.finish(&queued.request.waiter);
+            shed(turn, queued.request.waiter, self.window.target());
+        }
+    }
+
+    /// Refuses all expired commands. The first one may wait for the window for long, and hide others.
+    pub(super) fn expire(&mut self, turn: &mut Turn) {
+        let (now, retry_after) = (turn.now, self.window.target());
+        self.remove(|queued| queued.is_expired(now), |waiter| shed(turn, waiter, retry_after));
+    }
+
+    /// Drops the commands of a closed connection.
+    pub(super) fn forget(&mut self, connection: ConnectionId) {
+        self.remove(|queued| queued.request.waiter.connection() == Some(connection), drop);
+    }
+
+    /// Refuses all commands, because this node does not lead or forward any more.
+    pub(super) fn refuse_all(&mut self, turn: &mut Turn, leader: Option<NodeId>) {
+        self.remove(|_| true, |waiter| refuse(turn, waiter, Refusal::NotLeader { leader }));
+    }
+
+    fn remove(&mut self, goes: impl Fn(&Queued) -> bool, mut gone: impl FnMut(Waiter)) {
+        if !self.urgent.iter().chain(&self.ordinary).any(&goes) {
+            return;
+        }
+        let mut queues = [core::mem::take(&mut self.urgent), core::mem::take(&mut self.ordinary)];
+        for queue in &mut queues {
+            queue.retain(|queued| {
+                if goes(queued) {
+                    self.release(queued);
+                    self.finish(&queued.request.waiter);
+                    gone(queued.request.waiter);
+                }
+                !goes(queued)
+            });
+        }
+        [self.urgent, self.ordinary] = queues;
+    }
+
+    /// Subtracts a command that has left its queue from the counts.
+    fn release(&mut self, Queued { request, share, .. }: &Queued) {
+        self.bytes -= request.command.size();
+        if let Some(connection) = *share
+            && let Some(used) = self.shares.get_mut(&connection)
+        {
+            *used -= request.command.size();
+            if *used == 0 {
+                self.shares.remove(&connection);
+            }
+        }
+    }
+}
+
+/// Refuses a command for overload.
+#[cold]
+fn shed(turn: &mut Turn, waiter: Waiter, retry_after: Span) {
+    refuse(turn, waiter, Refusal::Overloaded { retry_after });
+    turn.note(Note::Shed);
+}
+
+/// Refuses a command to its client, or to the follower that forwarded it.
+pub(super) fn refuse(turn: &mut Turn, waiter: Waiter, refusal: Refusal) {
+    match waiter {
+        Waiter::Client { connection, request, .. } => {
+            turn.out.push(Output::Reply { connection, response: ClientResponse::Refused { request, refusal } });
+        }
+        Waiter::Forwarder { node, nonce, place, .. } => forwarding::tell_refusal(turn, node, nonce, place, &refusal),
+    }
+}

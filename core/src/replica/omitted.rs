@@ -1,0 +1,132 @@
+//! A candidate fetches the batches that promises have omitted (`BatchesAsk`, `Batches`).
+//!
+//! An election moves digests. [`super::choice`] decides each index from them, and the candidate fetches only the
+//! decided batches that it lacks, each from one member. Meanwhile it keeps the others from starting another election.
+//! It keeps the batches until there is a leader, so a candidacy that fails has not loaded the links in vain.
+//!
+//! # Why it is safe
+//! A fetched batch is no vote and changes no decision: it only supplies the bytes for a digest that the answers of the
+//! present candidacy have decided. So it may come from any member, view or time. If its holder fails, the candidate
+//! does not lead, and the next candidacy decides from other answers. A crash loses the batches and nothing else.
+
+use super::{
+    Replica, Role,
+    commit::next_after,
+    turn::Turn,
+    view_change::{CHUNK_ENTRIES, Candidate},
+};
+use crate::{
+    batch::Batch,
+    ids::{Digest, Index, NodeId, NodeSet, View},
+    interface::Ignored,
+    message::PeerMessage,
+    time::Time,
+};
+use alloc::{collections::BTreeMap, vec::Vec};
+
+/// Maximum payload bytes in one answer, unless a single batch is larger.
+const ANSWER_BYTES: usize = 256 << 10;
+
+/// The digest of each decided batch that a candidate lacks, and the members that have it.
+type Wanted = BTreeMap<Index, (Digest, NodeSet)>;
+
+/// The batches that a candidate lacks.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Omitted {
+    wanted: Wanted,
+    /// The member that was asked last, and when; `None` once it has answered.
+    asked: Option<(NodeId, Time)>,
+}
+
+impl Candidate {
+    pub(super) fn is_fetching(&self) -> bool {
+        !self.omitted.wanted.is_empty()
+    }
+
+    pub(super) fn fetches_from(&self, peer: NodeId) -> bool {
+        self.omitted.asked.is_some_and(|(asked, _)| asked == peer)
+    }
+}
+
+impl Replica {
+    // ---- The candidate.
+
+    /// Fetches the batches that are decided and not here.
+    pub(super) fn fetch_omitted(&mut self, turn: &mut Turn, wanted: Wanted) {
+        let Role::Candidate(Candidate { omitted, .. }) = &mut self.role else { return };
+        omitted.wanted = wanted;
+        if omitted.asked.is_none() {
+            self.ask_for_omitted(turn, None);
+        }
+    }
+
+    /// Asks the holder after `last` for the first missing batches.
+    fn ask_for_omitted(&mut self, turn: &mut Turn, last: Option<NodeId>) {
+        let Role::Candidate(Candidate { view, omitted, .. }) = &mut self.role else { return };
+        let Some(peer) = omitted.wanted.values().next().and_then(|(_, holders)| next_after(*holders, last)) else {
+            return;
+        };
+        let held = omitted.wanted.iter().take(CHUNK_ENTRIES).filter(|(_, (_, holders))| holders.contains(peer));
+        let wanted = held.map(|(index, (digest, _))| (*index, *digest)).collect();
+        omitted.asked = Some((peer, turn.now));
+        turn.send(NodeSet::only(peer), PeerMessage::BatchesAsk { view: *view, wanted });
+    }
+
+    /// Repeats a request whose answer is lost, and shows all members that this candidate is at work.
+    pub(super) fn retry_omitted(&mut self, turn: &mut Turn) {
+        let Role::Candidate(Candidate { view, omitted: Omitted { asked: Some((peer, at)), .. }, .. }) = self.role
+        else {
+            return;
+        };
+        if turn.now.since(at) >= self.retry_interval() && !self.may_be_under_way(turn, peer, at) {
+            return self.ask_for_omitted(turn, Some(peer));
+        }
+        turn.send(self.others(), PeerMessage::BatchesAsk { view, wanted: Vec::new() });
+    }
+
+    pub(super) fn batches_received(&mut self, turn: &mut Turn, from: NodeId, batches: Vec<(Index, Batch)>) {
+        let Role::Candidate(Candidate { omitted, .. }) = &mut self.role else {
+            return turn.ignore(Ignored::Unasked);
+        };
+        let before = omitted.wanted.len();
+        for (index, batch) in batches {
+            if omitted.wanted.get(&index).is_some_and(|(digest, _)| *digest == batch.digest()) {
+                omitted.wanted.remove(&index);
+                self.fetched.insert(index, batch);
+            }
+        }
+        if omitted.wanted.len() == before {
+            return turn.ignore(Ignored::Duplicate);
+        }
+        let is_complete = omitted.wanted.is_empty();
+        let is_answer = omitted.asked.take_if(|(asked, _)| *asked == from || is_complete).is_some();
+        self.extend_candidacy(turn);
+        if is_complete {
+            self.conclude_promises(turn);
+        } else if is_answer {
+            self.ask_for_omitted(turn, None);
+        }
+    }
+
+    // ---- The acceptor.
+
+    pub(super) fn batches_asked(&mut self, turn: &mut Turn, from: NodeId, view: View, wanted: &[(Index, Digest)]) {
+        if view.node != from {
+            return turn.ignore(Ignored::Impostor);
+        }
+        if view != self.promised {
+            return turn.ignore(Ignored::OldView);
+        }
+        self.put_off_election(turn);
+        let (mut batches, mut bytes) = (Vec::new(), 0);
+        for &(index, digest) in wanted.iter().take(CHUNK_ENTRIES) {
+            if let Some(batch) = self.log.find(index, digest).filter(|_| bytes < ANSWER_BYTES) {
+                bytes += batch.bytes().len();
+                batches.push((index, batch.clone()));
+            }
+        }
+        if !batches.is_empty() {
+            turn.send(NodeSet::only(from), PeerMessage::Batches { batches });
+        }
+    }
+}

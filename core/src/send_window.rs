@@ -1,0 +1,227 @@
+//! Flow control in bytes: a send window that follows the measured rate of a bottleneck.
+//!
+//! The sender reports what it sends and what is acknowledged. From the delay between the two, the window finds the
+//! bytes in flight that keep the bottleneck busy and its queue short, as BBR does for TCP. It does not know what the
+//! bottleneck is, so the same code serves a link, a follower, and the whole path of a commit.
+//!
+//! - The *rate* is the bytes that were in flight, divided by the delay of the last of them. A sender that uses less
+//!   than half of the window does not load the bottleneck, so its samples only raise the rate, unless they are late.
+//! - The *base delay* is the least delay seen. The window holds the bytes that the rate moves in the base delay and
+//!   the target delay. The base delay counts twice, up to two target delays, because a write may just miss a group
+//!   commit.
+//! - The window at most doubles with each round trip (slow start), because a token bucket lets a short burst pass at
+//!   any rate.
+//! - The base delay expires with its *period*. The window then shrinks to [`WINDOW_MIN`] for one round trip, so that
+//!   the next sample sees an empty queue. Periods follow the clock, so all windows of a member drain together.
+//!
+//! A window only delays sending. No rule of safety depends on it.
+
+use crate::time::{Span, Time};
+use alloc::collections::VecDeque;
+
+/// The smallest window in bytes. Every window has this much in addition to its share of the rate, so that senders with
+/// a common bottleneck converge to equal shares.
+pub const WINDOW_MIN: u64 = 4 << 10;
+/// The window before the first sample, in bytes.
+const WINDOW_FIRST: u64 = 32 << 10;
+/// The length of a period, in election timeouts.
+const PERIOD: u64 = 4;
+const SECOND: u64 = Span::secs(1).0;
+
+/// The bytes in flight through one bottleneck, and their limit.
+#[derive(Clone, Debug)]
+pub(crate) struct SendWindow {
+    /// The queueing delay to aim at.
+    target: Span,
+    period: Span,
+    /// The largest window in bytes.
+    most: u64,
+    limit: u64,
+    /// Bytes per second; zero before the first sample.
+    rate: u64,
+    /// Whether the rate is that of the bottleneck, and not that of the sender or of slow start.
+    is_saturated: bool,
+    /// The base delay, and when it expires.
+    base: Option<(Span, Time)>,
+    flights: VecDeque<Flight>,
+    in_flight: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Flight {
+    number: u64,
+    at: Time,
+    bytes: u64,
+    /// Bytes that were in flight before it.
+    ahead: u64,
+}
+
+impl SendWindow {
+    pub fn new(target: Span, election_timeout: Span, most: u64) -> Self {
+        Self {
+            target,
+            period: election_timeout.times(PERIOD),
+            most,
+            limit: WINDOW_FIRST,
+            rate: 0,
+            is_saturated: false,
+            base: None,
+            flights: VecDeque::new(),
+            in_flight: 0,
+        }
+    }
+
+    pub fn target(&self) -> Span {
+        self.target
+    }
+
+    pub fn in_flight(&self) -> u64 {
+        self.in_flight
+    }
+
+    /// The number of the first flight that is not acknowledged.
+    pub fn oldest(&self) -> Option<u64> {
+        self.flights.front().map(|flight| flight.number)
+    }
+
+    /// The bytes that may be in flight now.
+    #[inline]
+    pub fn limit(&self, now: Time) -> u64 {
+        if self.base.is_some_and(|(_, expires)| now >= expires) { WINDOW_MIN } else { self.limit }
+    }
+
+    /// The bytes that the bottleneck moves within the permitted delay. Slow start may hold the limit below that.
+    #[inline]
+    pub fn capacity(&self) -> u64 {
+        if self.rate == 0 {
+            return WINDOW_FIRST;
+        }
+        scale(self.rate, self.permitted_delay().0, SECOND).saturating_add(WINDOW_MIN).min(self.most)
+    }
+
+    /// The time that the bottleneck needs for `bytes`; `None` while the sender has not saturated it.
+    pub fn time_for(&self, bytes: u64) -> Option<Span> {
+        self.is_saturated.then(|| Span(scale(bytes, SECOND, self.rate)))
+    }
+
+    /// Records that `bytes` are sent under `number`.
+    #[inline]
+    pub fn send(&mut self, now: Time, number: u64, bytes: u64) {
+        self.flights.push_back(Flight { number, at: now, bytes, ahead: self.in_flight });
+        self.in_flight += bytes;
+    }
+
+    /// Ends all flights up to `number`.
+    #[inline]
+    pub fn acknowledge(&mut self, now: Time, number: u64) {
+        while let Some(flight) = self.flights.pop_front_if(|flight| flight.number <= number) {
+            self.in_flight -= flight.bytes;
+            self.sample(now, flight);
+        }
+    }
+
+    fn sample(&mut self, now: Time, Flight { at, bytes, ahead, .. }: Flight) {
+        let delay = now.since(at).max(Span::nanos(1));
+        self.base = match self.base {
+            Some((base, expires)) if now < expires || ahead >= WINDOW_MIN => Some((base.min(delay), expires)),
+            _ => Some((delay, Time(now.0 - now.0 % self.period.0) + self.period)),
+        };
+        let total = ahead + bytes;
+        let rate = scale(total, SECOND, delay.0).max(1);
+        let is_loaded = 2 * total >= self.limit;
+        if is_loaded || delay > self.permitted_delay() {
+            self.rate = rate;
+            self.is_saturated = is_loaded && delay.times(3) >= self.permitted_delay();
+        } else {
+            self.rate = self.rate.max(rate);
+        }
+        self.limit = self.limit.max(2 * total).min(self.capacity());
+    }
+
+    fn permitted_delay(&self) -> Span {
+        let base = self.base.map_or(Span::ZERO, |(base, _)| base);
+        base + base.min(self.target.times(2)) + self.target
+    }
+}
+
+/// `value * times / per`, saturating.
+#[inline]
+fn scale(value: u64, times: u64, per: u64) -> u64 {
+    match value.checked_mul(times) {
+        Some(product) => product / per,
+        None => u64::try_from(u128::from(value) * u128::from(times) / u128::from(per)).unwrap_or(u64::MAX),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TARGET: Span = Span::millis(25);
+
+    /// A sender that always has data, and a bottleneck with a queue.
+    struct Path {
+        window: SendWindow,
+        now: Time,
+        /// When the bottleneck has moved everything that was sent.
+        free: Time,
+        /// When each flight was sent, and when it is acknowledged.
+        flights: VecDeque<(Time, Time)>,
+        sent: u64,
+    }
+
+    impl Path {
+        fn new() -> Self {
+            let window = SendWindow::new(TARGET, Span::millis(500), 4 << 20);
+            Self { window, now: Time::ZERO, free: Time::ZERO, flights: VecDeque::new(), sent: 0 }
+        }
+
+        /// Runs for four seconds. Returns the percentage of the rate that was used, and the longest delay.
+        fn run(&mut self, rate: u64, base: Span) -> (u64, Span) {
+            const BYTES: u64 = 2 << 10;
+            let (end, mut moved, mut longest) = (self.now + Span::secs(4), 0, Span::ZERO);
+            while self.now < end {
+                while self.window.in_flight() + BYTES <= self.window.limit(self.now) {
+                    self.sent += 1;
+                    self.window.send(self.now, self.sent, BYTES);
+                    self.free = self.free.max(self.now) + Span(BYTES * SECOND / rate);
+                    self.flights.push_back((self.now, self.free + base));
+                }
+                let (sent, acknowledged) = self.flights.pop_front().unwrap();
+                self.now = self.now.max(acknowledged);
+                self.window.acknowledge(self.now, self.window.oldest().unwrap());
+                (moved, longest) = (moved + BYTES, longest.max(self.now.since(sent)));
+            }
+            (100 * moved / (4 * rate), longest)
+        }
+    }
+
+    #[test]
+    fn the_bottleneck_stays_busy_and_its_queue_short_when_rate_and_delay_change() {
+        let mut path = Path::new();
+        for (rate, base) in [(2_500_000, 1), (100_000_000, 1), (200_000, 1), (10_000_000, 100), (2_500_000, 10)] {
+            let base = Span::millis(base);
+            // The old window drains first, at the new rate.
+            path.run(rate, base);
+            let drained = path.free;
+            while path.now < drained {
+                path.run(rate, base);
+            }
+            let (used, longest) = path.run(rate, base);
+            assert!(used >= 85, "{used} % of {rate} bytes per second");
+            assert!(longest <= base.times(2) + TARGET.times(4), "{longest} at {rate} bytes per second");
+            let estimate = path.window.time_for(rate).unwrap();
+            assert!((Span::millis(800)..Span::millis(1250)).contains(&estimate), "{estimate} at {rate}");
+        }
+    }
+
+    #[test]
+    fn a_sender_with_little_data_learns_no_rate_and_keeps_its_window() {
+        let mut window = SendWindow::new(TARGET, Span::secs(1), 4 << 20);
+        window.send(Time::ZERO, 1, WINDOW_FIRST);
+        window.acknowledge(Time(1_000_000), 1);
+        window.send(Time(1_000_000), 2, 100);
+        window.acknowledge(Time(2_000_000), 2);
+        assert_eq!((window.limit(Time(2_000_000)), window.time_for(1)), (2 * WINDOW_FIRST, None));
+    }
+}

@@ -1,0 +1,291 @@
+//! A link between two members: control messages and bulk data on one stream, with control first.
+//!
+//! A control frame goes to the socket at once. Bulk frames wait in an [`Outbox`], and leave in order, in *pieces*,
+//! within a [send window](crate::send_window). So a heartbeat waits for one window at most, which is about half the
+//! time between heartbeats, however many batches are queued and however large the buffers on the way are.
+//!
+//! ```text
+//! byte  0     b6, in place of the first byte of a frame
+//!       1     flags: 1 echo this piece, 2 more bulk data waits at the sender, 4 this is an echo
+//!       2..6  length, little-endian; zero in an echo
+//!       6..   the next bytes of the stream of bulk frames
+//! ```
+//! A piece has no checksum. A damaged one damages the frame in it, which has one.
+
+use super::{FrameError, FrameReader, SmallPayloads};
+use crate::{
+    message::PeerMessage,
+    options::Options,
+    send_window::SendWindow,
+    time::{Span, Time},
+};
+use alloc::collections::VecDeque;
+use core::ops::Range;
+
+const PIECE_MAGIC: u8 = 0xb6;
+const WANTS_ECHO: u8 = 1;
+const HAS_BACKLOG: u8 = 2;
+const IS_ECHO: u8 = 4;
+const PIECE_HEAD_LEN: usize = 6;
+/// The answer to a piece that wants an echo. It goes to the socket at once.
+pub const ECHO: [u8; PIECE_HEAD_LEN] = [PIECE_MAGIC, IS_ECHO, 0, 0, 0, 0];
+
+/// The longest piece, and the most bytes between two echoes.
+const PIECE_MAX: usize = 64 << 10;
+/// The largest window in bytes. A link that narrows suddenly has to move this much before the next heartbeat.
+const WINDOW_MAX: u64 = 4 << 20;
+/// Maximum bytes in an outbox.
+pub const OUTBOX_MAX: usize = 64 << 20;
+
+/// The bulk frames that wait for one link. `T` is the driver's handle of a frame.
+#[derive(Clone, Debug)]
+pub struct Outbox<T> {
+    /// Each frame with its length.
+    frames: VecDeque<(T, usize)>,
+    /// Bytes of the first frame that have left.
+    offset: usize,
+    queued: usize,
+    window: SendWindow,
+    /// Bytes that have left since the last piece that wanted an echo, and the time of that piece.
+    unmarked: u64,
+    marked_at: Time,
+    marks: u64,
+}
+
+/// The next bulk bytes to send.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Piece<T> {
+    /// `None` if the piece is empty, and only asks for an echo.
+    pub frame: Option<T>,
+    /// The bytes of the frame in this piece.
+    pub range: Range<usize>,
+    /// Whether it completes the frame.
+    pub is_last: bool,
+    pub wants_echo: bool,
+    /// Whether more bulk data waits, so that control messages may overtake it. The receiver reports such a piece as
+    /// [`Input::Transferring`](crate::interface::Input::Transferring).
+    pub has_backlog: bool,
+}
+
+impl<T> Piece<T> {
+    /// The bytes that precede those of the frame.
+    pub fn head(&self) -> [u8; PIECE_HEAD_LEN] {
+        let flags = if self.wants_echo { WANTS_ECHO } else { 0 } | if self.has_backlog { HAS_BACKLOG } else { 0 };
+        let [a, b, c, d] = (self.range.len() as u32).to_le_bytes();
+        [PIECE_MAGIC, flags, a, b, c, d]
+    }
+}
+
+impl<T: Clone> Outbox<T> {
+    /// The outbox of a new connection.
+    pub fn new(options: &Options) -> Self {
+        let window = SendWindow::new(Span(options.heartbeat.0 / 2), options.election_timeout, WINDOW_MAX);
+        Self { frames: VecDeque::new(), offset: 0, queued: 0, window, unmarked: 0, marked_at: Time::ZERO, marks: 0 }
+    }
+
+    /// Bytes that have not left yet.
+    pub fn queued(&self) -> usize {
+        self.queued
+    }
+
+    /// Queues a frame of `length` bytes. Returns false, and drops it, if the outbox would exceed [`OUTBOX_MAX`].
+    #[must_use]
+    pub fn push(&mut self, frame: T, length: usize) -> bool {
+        let fits = self.queued + length <= OUTBOX_MAX;
+        if fits {
+            self.frames.push_back((frame, length));
+            self.queued += length;
+        }
+        fits
+    }
+
+    /// The next piece that the window permits. The driver asks until there is none, after each push and each echo.
+    pub fn next(&mut self, now: Time) -> Option<Piece<T>> {
+        let (frame, length) = self.frames.front()?;
+        let limit = self.window.limit(now);
+        let room = limit.saturating_sub(self.window.in_flight() + self.unmarked) as usize;
+        if room == 0 && self.unmarked == 0 {
+            return None;
+        }
+        // Four echoes for each window keep it moving.
+        let spacing = (limit as usize / 4).min(PIECE_MAX);
+        let range = self.offset..(self.offset + room.min(spacing)).min(*length);
+        let (frame, is_last) = ((room > 0).then(|| frame.clone()), range.end == *length);
+        self.offset = if is_last { 0 } else { range.end };
+        self.frames.pop_front_if(|_| is_last);
+        self.queued -= range.len();
+        self.unmarked += range.len() as u64;
+        let wants_echo =
+            range.len() == room || self.unmarked >= spacing as u64 || now.since(self.marked_at) >= self.window.target();
+        if wants_echo {
+            self.marks += 1;
+            self.window.send(now, self.marks, self.unmarked);
+            (self.unmarked, self.marked_at) = (0, now);
+        }
+        let has_backlog = !is_last || self.queued > room - range.len();
+        Some(Piece { frame, range, is_last, wants_echo, has_backlog })
+    }
+
+    /// Takes an echo. Returns whether further bulk data is under way, which the driver reports as
+    /// [`Input::Transferring`](crate::interface::Input::Transferring).
+    pub fn echoed(&mut self, now: Time) -> bool {
+        if let Some(mark) = self.window.oldest() {
+            self.window.acknowledge(now, mark);
+        }
+        self.queued > 0 || self.window.in_flight() > 0
+    }
+}
+
+/// One event in the bytes that arrive on a link.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Received {
+    Message(PeerMessage),
+    /// A piece is complete, with at least one of these flags. The driver sends [`ECHO`] if that is wanted.
+    Piece {
+        wants_echo: bool,
+        has_backlog: bool,
+    },
+    /// The driver calls [`Outbox::echoed`].
+    Echo,
+}
+
+/// Separates the two lanes in the bytes of one link. It holds at most one unfinished frame of each.
+#[derive(Debug, Default)]
+pub struct LinkReader {
+    control: FrameReader<PeerMessage>,
+    bulk: FrameReader<PeerMessage>,
+    head: [u8; PIECE_HEAD_LEN],
+    head_len: usize,
+    /// Bytes that are missing of the current piece.
+    left: usize,
+}
+
+impl LinkReader {
+    /// Like [`FrameReader::read`]: consumes bytes up to the next event. After an error the link must be closed.
+    pub fn read(&mut self, bytes: &mut &[u8], payloads: &mut SmallPayloads) -> Result<Option<Received>, FrameError> {
+        loop {
+            let received = if self.head_len == PIECE_HEAD_LEN && self.left == 0 {
+                self.end_piece()
+            } else if bytes.is_empty() {
+                return Ok(None);
+            } else if self.head_len == PIECE_HEAD_LEN {
+                let mut part = &bytes[..self.left.min(bytes.len())];
+                let offered = part.len();
+                let message = self.bulk.read(&mut part, payloads)?;
+                self.left -= offered - part.len();
+                *bytes = &bytes[offered - part.len()..];
+                message.map(Received::Message)
+            } else if self.head_len > 0 || self.control.pending() == 0 && bytes[0] == PIECE_MAGIC {
+                self.read_head(bytes)?;
+                None
+            } else {
+                self.control.read(bytes, payloads)?.map(Received::Message)
+            };
+            if received.is_some() {
+                return Ok(received);
+            }
+        }
+    }
+
+    fn read_head(&mut self, bytes: &mut &[u8]) -> Result<(), FrameError> {
+        let (part, rest) = bytes.split_at(bytes.len().min(PIECE_HEAD_LEN - self.head_len));
+        self.head[self.head_len..][..part.len()].copy_from_slice(part);
+        self.head_len += part.len();
+        *bytes = rest;
+        if self.head_len == PIECE_HEAD_LEN {
+            let [_, flags, length @ ..] = self.head;
+            self.left = u32::from_le_bytes(length) as usize;
+            if self.head != ECHO && (flags > (WANTS_ECHO | HAS_BACKLOG) || self.left > PIECE_MAX) {
+                return Err(FrameError::Piece);
+            }
+        }
+        Ok(())
+    }
+
+    fn end_piece(&mut self) -> Option<Received> {
+        self.head_len = 0;
+        match self.head[1] {
+            0 => None,
+            IS_ECHO => Some(Received::Echo),
+            flags => {
+                Some(Received::Piece { wants_echo: flags & WANTS_ECHO != 0, has_backlog: flags & HAS_BACKLOG != 0 })
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        batch::{BatchBuilder, Command, Stamp},
+        ids::{Incarnation, Index, Sequence, SessionId, View},
+        wire::Encoder,
+    };
+    use alloc::{vec, vec::Vec};
+
+    fn entries(bytes: usize) -> PeerMessage {
+        let mut batch = BatchBuilder::default();
+        let (session, payload) = (SessionId { index: Index(1), position: 0 }, vec![PIECE_MAGIC; bytes].into());
+        batch.push(&Command::Request { session, sequence: Sequence(1), acked: Sequence(0), payload });
+        let entries = vec![(Index(1), batch.finish(Stamp::of_nobody(Time::ZERO)))];
+        PeerMessage::Entries { nonce: (Incarnation(1), 1), leading: None, entries }
+    }
+
+    fn frame(message: &PeerMessage) -> Vec<u8> {
+        Encoder::default().encode(message).unwrap().concat()
+    }
+
+    fn drain(outbox: &mut Outbox<Vec<u8>>, now: Time) -> Vec<u8> {
+        let bytes = |piece: Piece<Vec<u8>>| [&piece.head(), &piece.frame.unwrap_or_default()[piece.range]].concat();
+        let empty = |piece: Piece<Vec<u8>>| Piece { range: 0..0, ..piece };
+        core::iter::from_fn(|| outbox.next(now))
+            .flat_map(|piece| bytes(if piece.frame.is_some() { piece } else { empty(piece) }))
+            .collect()
+    }
+
+    #[test]
+    fn a_heartbeat_overtakes_bulk_frames_which_keep_their_order() {
+        let heartbeat = PeerMessage::Heartbeat { view: View::ZERO, round: 1, commit_index: Index(1) };
+        let bulk = [entries(1 << 20), entries(10), entries(100_000)];
+        for step in [1, 7, 1 << 20] {
+            let (mut outbox, mut reader) = (Outbox::new(&Options::default()), LinkReader::default());
+            for frame in bulk.iter().map(frame) {
+                assert!(outbox.push(frame.clone(), frame.len()));
+            }
+            let (mut now, mut messages) = (Time::ZERO, Vec::new());
+            let mut stream = [drain(&mut outbox, now), frame(&heartbeat)].concat();
+            assert!(stream.len() < 40_000, "{} bytes before the first echo", stream.len());
+            while !stream.is_empty() {
+                // The base delay expires several times.
+                now = now + Span::millis(300);
+                for mut bytes in stream.chunks(step) {
+                    while let Some(received) = reader.read(&mut bytes, &mut SmallPayloads::default()).unwrap() {
+                        match received {
+                            Received::Message(message) => messages.push(message),
+                            Received::Piece { wants_echo: true, .. } => _ = outbox.echoed(now),
+                            _ => {}
+                        }
+                    }
+                }
+                stream = drain(&mut outbox, now);
+            }
+            assert_eq!((&messages[0], &messages[1..]), (&heartbeat, &bulk[..]));
+        }
+    }
+
+    #[test]
+    fn an_outbox_is_bounded_and_ignores_an_echo_that_it_did_not_ask_for() {
+        let mut outbox = Outbox::new(&Options::default());
+        assert!(!outbox.echoed(Time::ZERO));
+        assert!(outbox.push((), OUTBOX_MAX) && !outbox.push((), 1));
+    }
+
+    #[test]
+    fn an_invalid_piece_is_an_error() {
+        for head in [[PIECE_MAGIC, 8, 0, 0, 0, 0], [PIECE_MAGIC, IS_ECHO, 1, 0, 0, 0], [PIECE_MAGIC, 0, 1, 0, 1, 0]] {
+            let read = LinkReader::default().read(&mut &head[..], &mut SmallPayloads::default());
+            assert_eq!(read, Err(FrameError::Piece));
+        }
+    }
+}

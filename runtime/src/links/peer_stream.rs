@@ -1,0 +1,97 @@
+//! The TCP connection of a link between members. It drives the two lanes of [`ios_core::wire::Outbox`].
+
+use super::{pipe::Pipe, read_buffer::ReadBuffer, stream::Lost};
+use bytes::Bytes;
+use ios_core::{
+    message::PeerMessage,
+    options::Options,
+    time::Time,
+    wire::{ECHO, Encoded, LinkReader, Outbox, Received},
+};
+use mio::net::TcpStream;
+use std::sync::Arc;
+
+/// Maximum bytes that wait for the socket. Bulk data takes at most one window of them.
+const UNSENT_MAX: usize = 16 << 20;
+
+/// An event for the node.
+pub(super) enum Arrival {
+    Message(PeerMessage),
+    /// Bulk data moves on the link, and more is under way.
+    Transferring,
+}
+
+pub(super) struct PeerStream {
+    pub(super) pipe: Pipe,
+    reader: LinkReader,
+    /// Each frame as its chunks.
+    outbox: Outbox<Arc<[Bytes]>>,
+}
+
+impl PeerStream {
+    pub(super) fn new(socket: TcpStream, options: &Options) -> Self {
+        Self { pipe: Pipe::new(socket), reader: LinkReader::default(), outbox: Outbox::new(options) }
+    }
+
+    /// Queues a control frame for the socket. Returns false if there is no room for it.
+    pub(super) fn push_control(&mut self, chunks: &[Bytes]) -> bool {
+        let has_room = self.pipe.queued() < UNSENT_MAX;
+        if has_room {
+            self.pipe.push_chunks(chunks);
+        }
+        has_room
+    }
+
+    /// Queues a bulk frame. Returns false if there is no room for it.
+    pub(super) fn push_bulk(&mut self, now: Time, chunks: &Arc<[Bytes]>) -> bool {
+        let length = chunks.iter().map(Bytes::len).sum();
+        let has_room = self.pipe.queued() < UNSENT_MAX && self.outbox.push(chunks.clone(), length);
+        self.release(now);
+        has_room
+    }
+
+    /// Queues as much bulk data for the socket as the window permits.
+    fn release(&mut self, now: Time) {
+        while let Some(piece) = self.outbox.next(now) {
+            self.pipe.push(Encoded::Piece(&piece.head()));
+            let (mut skipped, mut left) = (piece.range.start, piece.range.len());
+            for chunk in piece.frame.as_deref().unwrap_or_default() {
+                let start = skipped.min(chunk.len());
+                let length = left.min(chunk.len() - start);
+                self.pipe.push_chunks(&[chunk.slice(start..start + length)]);
+                (skipped, left) = (skipped - start, left - length);
+            }
+        }
+    }
+
+    /// Reads at most one iteration's share, and appends the events in it to `arrivals`.
+    pub(super) fn read(&mut self, now: Time, buffer: &mut ReadBuffer, arrivals: &mut Vec<Arrival>) -> Result<(), Lost> {
+        let Self { pipe, reader, outbox } = self;
+        let (mut echoes, mut is_reported) = (0, false);
+        let read = pipe.read_share(None, usize::MAX, &mut buffer.scratch, |mut bytes| {
+            while let Some(received) = reader.read(&mut bytes, &mut buffer.payloads)? {
+                let is_transferring = match received {
+                    Received::Message(message) => {
+                        arrivals.push(Arrival::Message(message));
+                        false
+                    }
+                    Received::Piece { wants_echo, has_backlog } => {
+                        echoes += usize::from(wants_echo);
+                        has_backlog
+                    }
+                    Received::Echo => outbox.echoed(now),
+                };
+                if is_transferring && !std::mem::replace(&mut is_reported, true) {
+                    arrivals.push(Arrival::Transferring);
+                }
+            }
+            Ok(())
+        });
+        // An honest peer waits for its echoes, so only one that reads nothing can exceed the bound.
+        if self.pipe.queued() < 4 * UNSENT_MAX {
+            (0..echoes).for_each(|_| self.pipe.push(Encoded::Piece(&ECHO)));
+            self.release(now);
+        }
+        read
+    }
+}
