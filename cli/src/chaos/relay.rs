@@ -11,12 +11,14 @@
 //! members connect anew.
 //!
 //! *Bounds.* Each direction of a connection queues at most [`QUEUE_MAX`] chunks. Then the proxy stops reading, and TCP
-//! slows the sender down.
+//! slows the sender down. With a bandwidth, the proxy reads no faster than that: like a real link, it buffers only a
+//! little ([`RECEIVE_BUFFER`]), and the rest waits at the sender.
 
 use ios_core::time::{Span, Time};
 use rand::Rng;
 use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
 use runtime::clock::{Clock, until};
+use rustix::net::sockopt::set_socket_recv_buffer_size;
 use std::{
     io::{self, Read, Write},
     net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream},
@@ -32,6 +34,10 @@ use std::{
 const CHUNK: usize = 16 << 10;
 /// Maximum number of queued chunks in one direction of a connection: 1 MiB.
 const QUEUE_MAX: usize = 64;
+/// The receive buffer of the proxy's sockets. Without a fixed size, the kernel lets it grow to megabytes.
+const RECEIVE_BUFFER: usize = 64 << 10;
+/// A link with a bandwidth makes up for a thread that wakes this much too late.
+const CATCH_UP: Span = Span::millis(2);
 /// Time limit for connecting to a member. It is rarely needed: without a process the connection is refused at once, and
 /// for a paused process the kernel accepts it.
 const CONNECT_WITHIN: Duration = Duration::from_secs(1);
@@ -61,8 +67,10 @@ pub struct LinkConditions {
 /// Counters of a link since the start.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LinkStats {
-    /// Chunks that waited because of a delay or the bandwidth limit.
+    /// Chunks that waited because of a delay.
     pub delayed: u64,
+    /// Bytes that passed at a limited bandwidth.
+    pub throttled: u64,
     /// Bytes that were held back, whether or not they passed later.
     pub held: u64,
     /// Bytes that were dropped.
@@ -72,7 +80,12 @@ pub struct LinkStats {
 impl std::ops::Add for LinkStats {
     type Output = LinkStats;
     fn add(self, other: LinkStats) -> LinkStats {
-        LinkStats { delayed: self.delayed + other.delayed, held: self.held + other.held, lost: self.lost + other.lost }
+        LinkStats {
+            delayed: self.delayed + other.delayed,
+            throttled: self.throttled + other.throttled,
+            held: self.held + other.held,
+            lost: self.lost + other.lost,
+        }
     }
 }
 
@@ -118,6 +131,18 @@ impl Link {
         self.changed.notify_all();
     }
 
+    /// Waits for the time that `bytes` bytes need at the link's bandwidth, or until the limit is lifted.
+    fn throttle(&self, clock: &mut Clock, bytes: u64) {
+        let mut state = self.state();
+        let Some(speed) = state.conditions.bytes_per_second else { return };
+        let now = clock.now();
+        let begins = state.free_at.max(Time(now.0.saturating_sub(CATCH_UP.0)));
+        state.free_at = begins + Span(bytes * 1_000_000_000 / speed.max(1));
+        state.stats.throttled += bytes;
+        let wait = until(now, state.free_at.max(now));
+        drop(self.changed.wait_timeout_while(state, wait, |state| state.conditions.bytes_per_second.is_some()));
+    }
+
     /// The time when a chunk that arrives now may leave: never before `ahead`, the time of the chunk before it.
     fn due(&self, now: Time, ahead: Time) -> Time {
         let mut state = self.state();
@@ -129,8 +154,7 @@ impl Link {
     /// Waits until a chunk of `bytes` bytes, due at `due`, can be forwarded or dropped, or its connection is closed.
     fn next_action(&self, clock: &mut Clock, due: Time, bytes: u64, closed: &AtomicBool) -> Action {
         let mut state = self.state();
-        let (mut counted_as_held, mut leaves) = (false, due);
-        let mut waits_for_room = true;
+        let mut counted_as_held = false;
         loop {
             if closed.load(Ordering::Acquire) {
                 return Action::Close;
@@ -148,16 +172,11 @@ impl Link {
                     state = self.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
                 }
                 Delivery::Pass => {
-                    if let Some(speed) = state.conditions.bytes_per_second.filter(|_| waits_for_room) {
-                        leaves = leaves.max(now).max(state.free_at) + Span(bytes * 1_000_000_000 / speed.max(1));
-                        state.free_at = leaves;
-                        waits_for_room = false;
-                    }
-                    if now >= leaves {
+                    if now >= due {
                         return Action::Pass;
                     }
                     state.stats.delayed += 1;
-                    let waited = self.changed.wait_timeout(state, until(now, leaves));
+                    let waited = self.changed.wait_timeout(state, until(now, due));
                     state = waited.unwrap_or_else(PoisonError::into_inner).0;
                 }
             }
@@ -231,9 +250,14 @@ impl Relay {
         pair.links[usize::from(pair.dialler != usize::from(from))].set(conditions);
     }
 
+    /// Gives all links this bandwidth and otherwise normal conditions; `None` for no limit.
+    pub fn limit(&self, bytes_per_second: Option<u64>) {
+        self.links().for_each(|link| link.set(LinkConditions { bytes_per_second, ..LinkConditions::default() }));
+    }
+
     /// Resets all links to normal conditions.
     pub fn heal(&self) {
-        self.links().for_each(|link| link.set(LinkConditions::default()));
+        self.limit(None);
     }
 
     /// Closes the connections between two members.
@@ -300,8 +324,10 @@ impl Pair {
 
     /// Starts forwarding bytes in both directions, until one end closes.
     fn join(&self, near: TcpStream, far: TcpStream) -> io::Result<()> {
-        near.set_nodelay(true)?;
-        far.set_nodelay(true)?;
+        for end in [&near, &far] {
+            end.set_nodelay(true)?;
+            set_socket_recv_buffer_size(end, RECEIVE_BUFFER)?;
+        }
         let connection = Arc::new(Connection { ends: [near, far], closed: AtomicBool::new(false) });
         for direction in 0..2 {
             let (queue, chunks) = sync_channel(QUEUE_MAX);
@@ -327,6 +353,7 @@ impl Connection {
     fn read(&self, direction: usize, link: &Link, queue: &SyncSender<(Time, Vec<u8>)>) {
         let (mut clock, mut scratch, mut ahead) = (Clock::default(), vec![0; CHUNK], Time::ZERO);
         while let Ok(read @ 1..) = (&self.ends[direction]).read(&mut scratch) {
+            link.throttle(&mut clock, read as u64);
             ahead = link.due(clock.now(), ahead);
             if queue.send((ahead, scratch[..read].to_vec())).is_err() {
                 return;

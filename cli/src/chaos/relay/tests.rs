@@ -89,6 +89,18 @@ fn a_bandwidth_limit_slows_a_link() {
 }
 
 #[test]
+fn a_narrow_link_pushes_back_on_the_sender() {
+    let pairing = Pairing::new();
+    pairing.relay.limit(Some(100_000));
+    let mut sender = &pairing.ends[0];
+    rustix::net::sockopt::set_socket_send_buffer_size(sender, CHUNK).unwrap();
+    sender.set_write_timeout(Some(Duration::from_millis(100))).unwrap();
+    let taken = sender.write(&vec![0; 4 << 20]).unwrap();
+    assert!(taken < 8 * RECEIVE_BUFFER, "{taken} bytes");
+    assert!(pairing.relay.stats().throttled > 0);
+}
+
+#[test]
 fn held_bytes_arrive_after_healing() {
     let pairing = Pairing::new();
     pairing.relay.set(1, 0, LinkConditions { delivery: Delivery::Hold, ..LinkConditions::default() });
