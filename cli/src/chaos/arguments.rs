@@ -32,7 +32,7 @@ pub struct Chaos {
     /// New or empty directory for data, logs and the history [default: a temporary one, removed after a successful run]
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
-    /// Fail if a fault cannot be injected here (no strace, no faketime, no permission to mount) or never took effect
+    /// Fail if a fault cannot be injected here (no strace, faketime or cc, no permission to mount) or never took effect
     #[arg(long)]
     pub require_all: bool,
 }

@@ -18,6 +18,8 @@ pub const LOCK: &[u8] = b"lock/";
 pub const GUARDED: &[u8] = b"guarded";
 /// The keys that are put with leases.
 pub const LEASED: &[u8] = b"lease/";
+/// The key that bursts of large values write.
+pub const BURST: &[u8] = b"burst";
 /// The longest time from the end of a lease's time to live to its deletion, not counting faults.
 const LATE_MAX: Span = Span::secs(10);
 
@@ -179,11 +181,13 @@ fn check_tokens(changes: &[Change]) -> Result<(), String> {
     Ok(())
 }
 
-/// The changes of keys for locks and leases. The history of the other clients does not contain them.
+/// The changes of keys for locks, leases and bursts. The history of the other clients does not contain them.
 pub fn left_out(changes: &[Change]) -> LeftOut {
     let (mut left_out, mut keys) = (LeftOut::default(), BTreeSet::new());
-    let is_left_out =
-        |change: &&Change| change.key == GUARDED || [LOCK, LEASED].iter().any(|prefix| change.key.starts_with(prefix));
+    let is_left_out = |change: &&Change| {
+        [GUARDED, BURST].contains(&&change.key[..])
+            || [LOCK, LEASED].iter().any(|prefix| change.key.starts_with(prefix))
+    };
     for change in changes.iter().filter(is_left_out) {
         let exists = change.value.is_some();
         let existed = if exists { !keys.insert(&change.key) } else { keys.remove(&change.key) };

@@ -36,16 +36,6 @@ const CLIENT_PORT: u16 = 7200;
 const CLOSED_PORT: u16 = 7300;
 /// Time limit for the status of a member.
 const ASK_WITHIN: Span = Span::millis(500);
-/// Small segments and frequent snapshots, so that a short run uses many of both.
-const SETTINGS: &str = "\
-[node]
-participant_read = true
-snapshot_interval = 3000
-
-[journal]
-segment_bytes = 1048576
-segment_records = 1024
-";
 
 #[derive(Debug)]
 pub struct Member {
@@ -81,8 +71,9 @@ pub fn peer_addresses(ips: &[Ipv4Addr]) -> Vec<SocketAddr> {
 }
 
 impl Members {
-    /// Writes the configuration files and formats the data directories, all in `root`.
-    pub fn prepare(root: &Path, ips: &[Ipv4Addr], relay: &Relay) -> Result<Self, Failure> {
+    /// Writes the configuration files and formats the data directories, all in `root`. Each file begins with
+    /// `settings`.
+    pub fn prepare(root: &Path, ips: &[Ipv4Addr], relay: &Relay, settings: &str) -> Result<Self, Failure> {
         let client = |id: usize| SocketAddr::from((ips[id], CLIENT_PORT));
         let mut all = Vec::new();
         for id in 0..ips.len() {
@@ -93,7 +84,7 @@ impl Members {
                 Ordering::Equal => SocketAddr::from((ips[peer], PEER_PORT)),
                 Ordering::Greater => SocketAddr::from((ips[peer], CLOSED_PORT)),
             };
-            write(&config, &configuration(ips.len(), peer_address, client))?;
+            write(&config, &configuration(settings, ips.len(), peer_address, client))?;
             let data = root.join(format!("n{id}"));
             let file = ClusterFile::load(&config)?;
             server::format(&data, NodeId(id as u8), &file.configuration).map_err(Failure::server)?;
@@ -103,7 +94,7 @@ impl Members {
             all.push(member);
         }
         let direct = |peer: usize| SocketAddr::from((ips[peer], PEER_PORT));
-        write(&root.join("ios.toml"), &configuration(ips.len(), direct, client))?;
+        write(&root.join("ios.toml"), &configuration(settings, ips.len(), direct, client))?;
         Ok(Self { root: root.to_owned(), all })
     }
 
@@ -228,8 +219,13 @@ impl Drop for Members {
     }
 }
 
-fn configuration(members: usize, peer: impl Fn(usize) -> SocketAddr, client: impl Fn(usize) -> SocketAddr) -> String {
-    let mut text = SETTINGS.to_owned();
+fn configuration(
+    settings: &str,
+    members: usize,
+    peer: impl Fn(usize) -> SocketAddr,
+    client: impl Fn(usize) -> SocketAddr,
+) -> String {
+    let mut text = settings.to_owned();
     for id in 0..members {
         let (peer, client) = (peer(id), client(id));
         text.push_str(&format!("\n[[member]]\nid = {id}\npeer = \"{peer}\"\nclient = \"{client}\"\n"));

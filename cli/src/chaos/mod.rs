@@ -17,8 +17,9 @@
 
 pub mod arguments;
 mod plan;
-mod relay;
-mod members;
+pub mod relay;
+pub mod members;
+pub mod slow_disk;
 mod test_cluster;
 mod load;
 mod gaps;
@@ -31,6 +32,7 @@ mod data_faults;
 mod lost_disk;
 mod disk_faults;
 mod clock_faults;
+mod overload_faults;
 mod files;
 mod report;
 mod outcome;
@@ -63,6 +65,16 @@ use test_cluster::TestCluster;
 
 /// The file with the history of the clients: one event per line, in the format of `sim check`.
 const HISTORY: &str = "history.jsonl";
+/// Small segments and frequent snapshots, so that a short run uses many of both.
+const SETTINGS: &str = "\
+[node]
+participant_read = true
+snapshot_interval = 3000
+
+[journal]
+segment_bytes = 1048576
+segment_records = 1024
+";
 
 /// Runs `ios chaos` and prints its report. The exit code is [`Exit::Error`] unless all checks succeeded.
 pub fn run(global: &Global, chaos: &Chaos) -> Result<Exit, Failure> {
@@ -107,7 +119,7 @@ fn set_up(chaos: &Chaos, seed: u64, root: &Path, address_rng: &mut ChaCha8Rng) -
     let ips: Vec<Ipv4Addr> = (0..chaos.nodes).map(|_| own_address(address_rng)).collect();
     let relay = Relay::start(&peer_addresses(&ips), own_address(address_rng), seed)
         .map_err(|error| Failure::system("start the relay", error))?;
-    let mut members = Members::prepare(root, &ips, &relay)?;
+    let mut members = Members::prepare(root, &ips, &relay, SETTINGS)?;
     members.ids().try_for_each(|id| members.get_mut(id).start(&[]))?;
     let load = Load::start(chaos, &members.endpoints(), seed)?;
     let mut cluster = TestCluster::new(members, relay, load, ChaCha8Rng::seed_from_u64(seed), watch_signals()?);
@@ -162,6 +174,9 @@ fn inject(fault: Fault, cluster: &mut TestCluster) -> Result<FaultOutcome, RunEr
         Fault::DiskError => disk_faults::disk_error(cluster),
         Fault::StuckSync => disk_faults::stuck_sync(cluster),
         Fault::ClockJump => clock_faults::clock_jump(cluster),
+        Fault::Burst => overload_faults::burst(cluster),
+        Fault::NarrowLink => overload_faults::narrow_link(cluster),
+        Fault::SlowDisk => overload_faults::slow_disk(cluster),
     }
 }
 

@@ -45,12 +45,18 @@ pub enum Fault {
     StuckSync,
     /// The clock of the leader jumps forward or back.
     ClockJump,
+    /// Many large values are written at once.
+    Burst,
+    /// A burst meets links with little bandwidth.
+    NarrowLink,
+    /// A burst meets disks with little throughput.
+    SlowDisk,
 }
 
 use Fault::*;
 
 impl Fault {
-    pub const ALL: [Fault; 18] = [
+    pub const ALL: [Fault; 21] = [
         Kill,
         KillAll,
         Pause,
@@ -69,6 +75,9 @@ impl Fault {
         DiskError,
         StuckSync,
         ClockJump,
+        Burst,
+        NarrowLink,
+        SlowDisk,
     ];
 
     /// Whether it only signals processes, and leaves their network and files alone.
@@ -97,6 +106,9 @@ impl Fault {
             DiskError => "disk-error",
             StuckSync => "stuck-sync",
             ClockJump => "clock-jump",
+            Burst => "burst",
+            NarrowLink => "narrow-link",
+            SlowDisk => "slow-disk",
         }
     }
 }
