@@ -5,6 +5,7 @@ use crate::{
     bench::{
         abuse::BenchAbuse,
         arguments::{BenchRun, BenchSweep},
+        overload::BenchOverload,
     },
     chaos::arguments::Chaos,
     claims::arguments::ClaimCommand,
@@ -419,6 +420,13 @@ pub enum Bench {
     #[command(before_help = "Examples:\n  ios bench abuse\n  ios bench abuse --idle 1000 --garbage 100 --turns 1\n  \
                              ios bench abuse --deaf 0 --rate 5000 --endpoints 10.0.0.1:8080,10.0.0.2:8080")]
     Abuse(BenchAbuse),
+    /// Measure a temporary cluster at 0.5 to 10 times the capacity of a narrow link or a slow disk
+    ///
+    /// Each write has the deadline of --timeout. The exit code is 8 if goodput falls, refreshes of a lease are slow,
+    /// the load causes an election, or outcomes are unknown or wrong.
+    #[command(before_help = "Examples:\n  ios bench overload --plot overload.svg\n  \
+                             ios bench overload --bottleneck disk --mbits 40 --timeout 2s")]
+    Overload(BenchOverload),
 }
 
 #[derive(Args, Clone, Debug)]

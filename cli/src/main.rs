@@ -85,6 +85,7 @@ fn run(Arguments { global, command, .. }: Arguments) -> Result<Exit, Failure> {
         Command::Bench(Bench::Disk(disk)) => bench::disk(&global, &disk),
         Command::Bench(Bench::Put(put)) => bench::put(&global, &put),
         Command::Bench(Bench::Abuse(abuse)) => bench::abuse(&global, &abuse),
+        Command::Bench(Bench::Overload(overload)) => bench::overload(&global, &overload),
         Command::Bench(Bench::Run(run)) => bench::run(&global, &run),
         Command::Bench(Bench::Sweep(sweep)) => bench::sweep(&global, &sweep),
         Command::Quorum(asked) => quorum::run(&global, &asked),

@@ -6,6 +6,7 @@
 //! | `run` | many clients at once, in a closed or an open loop | [`load`] |
 //! | `sweep` | the same for several numbers of clients | this one |
 //! | `abuse` | the effect of badly behaved clients on other clients | [`abuse`](mod@abuse) |
+//! | `overload` | goodput and latency beyond the capacity of links or disks | [`overload`](mod@overload) |
 //!
 //! If the command line names no cluster, a temporary one is started in this process ([`local`]). The results of a run
 //! ([`measurement`]) are printed ([`report`]) and optionally appended to CSV files ([`csv`]). Failed requests are
@@ -24,8 +25,10 @@ mod csv;
 mod local;
 mod memory;
 pub mod abuse;
+pub mod overload;
 
 pub use abuse::abuse;
+pub use overload::overload;
 pub use probe::{disk, put};
 
 use crate::{
