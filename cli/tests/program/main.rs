@@ -33,6 +33,7 @@ mod register;
 mod members;
 mod metrics;
 mod one_endpoint;
+mod overload;
 mod persistence;
 mod prototype_walkthrough;
 mod readme;
