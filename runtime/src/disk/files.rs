@@ -14,19 +14,26 @@ use bytes::Bytes;
 use ios_core::{
     interface::{DiskAction, DiskError, DiskResult, FileId},
     message::Storage,
+    time::{Span, Time},
 };
 use rustix::fs::{OFlags, fstat};
 use std::{
     collections::BTreeSet,
     fs::File,
     io::{self, IoSlice, Read, Seek, SeekFrom, Write},
+    ops::{Range, RangeInclusive},
     os::unix::fs::FileExt,
     path::Path,
     sync::Arc,
 };
 
-/// A new file is synced after each piece of zeros of this size, so that the sync of another file never waits for more.
-const ZEROS: usize = 1 << 20;
+/// A new file is synced after each piece of zeros, so that the sync of another file never waits for more. Pieces double
+/// from the first size to the second, as long as one takes less than [`PIECE_WITHIN`].
+const ZEROS: RangeInclusive<usize> = 64 << 10..=1 << 20;
+const PIECE_WITHIN: Span = Span::millis(25);
+/// Zeros make later syncs faster, because these need not change the file's extents. A disk that takes longer than this
+/// for them would gain little, and make the log wait for its next segment. So the rest is only allocated.
+const ZEROS_WITHIN: Span = Span::secs(1);
 
 /// Zeros are written in pieces of this size. The page cache keeps the data of one call in one folio, and checks all
 /// blocks of a folio on every later write into it. With larger pieces, that took a fortieth of the time of a single
@@ -181,16 +188,30 @@ impl Files {
         }
         // Synced here in every mode: making many small pieces durable one by one would take much longer.
         file.write_all(head)?;
-        let zeros = vec![0; ZEROS.min(size as usize)];
-        let mut at = head.len() as u64;
-        while at < size {
-            let piece = zeros.len().min((size - at) as usize);
-            zeros[..piece].chunks(FOLIO).try_for_each(|folio| file.write_all(folio))?;
-            at += piece as u64;
-            self.persistence.sync_with_length(&file)?;
-        }
+        let mut clock = Clock::default();
+        self.write_zeros(&mut file, head.len() as u64..size, || clock.now())?;
         self.persistence.sync_with_length(&file)?;
         self.sync_directory(id)
+    }
+
+    /// Makes `range` read as zeros. It starts at the position of `file`.
+    fn write_zeros(&self, file: &mut File, mut range: Range<u64>, mut clock: impl FnMut() -> Time) -> io::Result<()> {
+        let zeros = vec![0; (*ZEROS.end()).min(range.end as usize)];
+        let (begun, mut most) = (clock(), *ZEROS.start());
+        while !range.is_empty() {
+            let before = clock();
+            if before.since(begun) > ZEROS_WITHIN && allocate_zeros(file, &range)? {
+                break;
+            }
+            let piece = most.min((range.end - range.start) as usize);
+            zeros[..piece].chunks(FOLIO).try_for_each(|folio| file.write_all(folio))?;
+            range.start += piece as u64;
+            self.persistence.sync_with_length(file)?;
+            if clock().since(before) < PIECE_WITHIN {
+                most = (2 * most).min(*ZEROS.end());
+            }
+        }
+        Ok(())
     }
 
     /// Reuses a file under another name, with another head. Its blocks are already allocated and its pages cached, so
@@ -346,6 +367,22 @@ fn write_run(file: &mut File, run: &[(u64, Bytes)]) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// Allocates `range` so that it reads as zeros, without writing it. Returns false if the file system cannot do that.
+#[cfg(target_os = "linux")]
+fn allocate_zeros(file: &File, range: &Range<u64>) -> io::Result<bool> {
+    use rustix::{fs::FallocateFlags, io::Errno};
+    match rustix::fs::fallocate(file, FallocateFlags::ZERO_RANGE, range.start, range.end - range.start) {
+        Ok(()) => Ok(true),
+        Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(false),
+        Err(error) => Err(error.into()),
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+fn allocate_zeros(_: &File, _: &Range<u64>) -> io::Result<bool> {
+    Ok(false)
 }
 
 #[cfg(test)]

@@ -1,7 +1,6 @@
 //! Tests of disk operations in every persistence mode, and of which errors are repeated.
 
 use super::*;
-use ios_core::time::Time;
 use rustix::io::Errno;
 use std::{fs, os::unix::fs::MetadataExt, path::PathBuf};
 
@@ -25,7 +24,7 @@ fn content(root: &tempfile::TempDir) -> Vec<u8> {
 #[test]
 fn a_created_file_has_its_head_its_length_and_zeros() {
     let (root, files) = fixture();
-    let size = (ZEROS + 10) as u64;
+    let size = (ZEROS.end() + 10) as u64;
     let create = |head: &'static [u8]| DiskAction::Create { file: SEGMENT, size, head: Bytes::from_static(head) };
     assert_eq!(files.perform(&create(b"first head")), DiskResult::Done);
     assert_eq!(files.perform(&create(b"head")), DiskResult::Done);
@@ -243,4 +242,22 @@ fn failures_are_results_and_removing_twice_succeeds() {
     }
     assert!(!path_of(&root, SEGMENT).exists());
     assert_eq!(files.perform(&write), DiskResult::Failed(DiskError::Io), "no write goes to a file that is gone");
+}
+
+#[test]
+fn a_slow_disk_gets_a_file_of_zeros_over_old_content() {
+    let (root, files) = fixture();
+    let path = path_of(&root, SEGMENT);
+    fs::write(&path, vec![7; 3 << 20]).unwrap();
+    let mut file = File::options().write(true).open(&path).unwrap();
+    let can_allocate = allocate_zeros(&file, &(0..1)).unwrap();
+    let mut readings = 0;
+    let slow_clock = || {
+        readings += 1;
+        Time::ZERO + Span::millis(200 * readings)
+    };
+    files.write_zeros(&mut file, 0..4 << 20, slow_clock).unwrap();
+    assert!(fs::read(&path).unwrap() == vec![0; 4 << 20]);
+    // Two readings for each piece, and all pieces have the smallest size.
+    assert_eq!(readings, if can_allocate { 1 + 2 * 3 + 1 } else { 1 + 2 * 64 });
 }
