@@ -147,6 +147,8 @@ pub const ROOM_PAUSE: Span = Span::millis(500);
 
 /// Unsynced bytes beyond which [`Journal::is_behind`] asks callers to hold back.
 const BACKLOG_MAX: usize = 64 << 20;
+/// A disk that takes longer than this for each KiB counts as stalled, not as slow. That is 50 KiB a second.
+const TIME_PER_KIB: Span = Span::millis(20);
 
 /// Version of every file format in this module.
 const FORMAT_VERSION: u32 = 4;
@@ -663,6 +665,11 @@ impl Journal {
         });
         let round = self.round.as_ref().map(|round| round.since);
         Time::earlier(self.identity.waiting_since(), Time::earlier(creation, round))
+    }
+
+    /// The time that a slow but working disk may need for the bytes of the current group commit.
+    pub fn transfer_time(&self) -> Span {
+        TIME_PER_KIB.times(self.round_bytes() as u64 >> 10)
     }
 
     /// Whether too many bytes wait for the disk. Callers must then not hand in records that they can get again later.

@@ -144,9 +144,14 @@ impl Leader {
         self.samples[0].is_some()
     }
 
+    /// The commit index of at least an election timeout ago.
+    pub(super) fn earlier_commit_index(&self) -> Option<Index> {
+        self.samples[0].map(|(committed, _)| committed)
+    }
+
     /// Whether `index` was committed at least an election timeout ago.
     pub(super) fn committed_before(&self, index: Index) -> bool {
-        self.samples[0].is_some_and(|(committed, _)| index <= committed)
+        self.earlier_commit_index().is_some_and(|committed| index <= committed)
     }
 
     pub(super) fn fill_until(&mut self, until: Option<Index>) {

@@ -19,6 +19,9 @@
 //! answers reads. Reads need no disk. The leader's view was durable before it led, and so were the promises of the
 //! members that acknowledge its rounds. A member that lost its disk and restarts does not vote (H12), so no phase 1
 //! quorum can form without one of the members that still hold everything in memory.
+//!
+//! A slow disk is no stalled one, so a large write gets time for its bytes. The leader steps down within that time only
+//! if the others are an election timeout ahead of its disk.
 
 use super::{
     Replica, Role,
@@ -190,7 +193,7 @@ impl Replica {
     /// instead. Rounds for reads do not put it off, because steady reads would then prevent these checks.
     pub(super) fn heartbeat_due(&mut self, turn: &mut Turn) {
         let stalls = self.disk_stalls(turn);
-        if stalls && self.withheld.holds_acceptance(self.log.commit_index()) {
+        if stalls && self.withheld.holds_acceptance(self.log.commit_index()) || self.disk_lags(turn) {
             return self.become_follower(turn, StepDown::DiskStalled);
         }
         let is_alone = self.others().is_empty();
@@ -327,14 +330,22 @@ impl Replica {
         self.heartbeat_due(turn);
     }
 
-    /// Whether the disk takes no writes, or has not answered for an election timeout, or the log is at its limit and
-    /// the disk has had no room for a snapshot for that long.
+    /// Whether the disk takes no writes, or has not answered for an election timeout more than its bytes may take, or
+    /// the log is at its limit and the disk has had no room for a snapshot for an election timeout.
     pub fn disk_stalls(&self, turn: &Turn) -> bool {
         if turn.journal.is_blocked() {
             return true;
         }
         let room = turn.journal.full_since().filter(|_| self.is_at_length());
-        let since = turn.journal.waiting_since().into_iter().chain(room).min();
-        since.is_some_and(|since| turn.now.since(since) >= self.options.election_timeout)
+        let due = turn.journal.waiting_since().map(|since| since + turn.journal.transfer_time().min(self.grace()));
+        Time::earlier(due, room).is_some_and(|since| turn.now.since(since) >= self.options.election_timeout)
+    }
+
+    /// Whether this leader's disk has not answered for an election timeout, and lacks an entry that the others had
+    /// committed by then. However large its write is, their disks are faster.
+    fn disk_lags(&self, turn: &Turn) -> bool {
+        let Role::Leader(leader) = &self.role else { return false };
+        turn.journal.waiting_since().is_some_and(|since| turn.now.since(since) >= self.options.election_timeout)
+            && leader.earlier_commit_index().is_some_and(|index| self.withheld.holds_acceptance(index))
     }
 }
