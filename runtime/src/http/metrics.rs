@@ -125,6 +125,8 @@ fn requests(page: &mut Page, page_data: &PageData<'_>) {
         page.histogram(name, &format!("kind=\"{kind}\""), histogram.buckets(), all);
     }
     page.gauge("ios_requests_queued", "Commands that wait for a log position.", page_data.report.queued.used);
+    let help = "Commands refused for overload: the queue was too long for them, or their time ran out in it.";
+    page.counter("ios_requests_shed_total", help, page_data.counters.get("shed"));
 }
 
 fn connections(page: &mut Page, page_data: &PageData<'_>, traffic: Traffic<'_>) {
