@@ -8,6 +8,8 @@
 //! elect n0                                       n0 becomes the leader, while all other timers stand still
 //! register n0 | keep-alive n0 | close n0         of the client's session
 //! put n0 k v | delete n0 k | cas n0 k old new    a write; `&` joins requests that arrive in one loop iteration
+//! put n0 k 40KiB [timeout=2s]                    a write of a value of that size, for which the client waits that long
+//! inquire n0                                     the client asks whether the last write is pending
 //! compact n0 7                                   a write that discards the history before this revision
 //! get n0 k                                       a read
 //! participant n1 get k | stale n1 get k          a quorum read, or a stale read, served by this node
@@ -23,6 +25,7 @@
 //! hang-up n0                                     the client's connection breaks
 //! deliver n0>n1 Kind [words]                     delivers the oldest such message (`*` any node, `all` every match);
 //! drop, duplicate, hold n0>n1 ...                  loses it, sends a copy after all others, holds it back
+//! transferring n0>n1                             the driver of n1 reports that bulk data moves on its link to n0
 //! release                                        returns the held messages to the network
 //! settle                                         delivers messages until none is left; hides those sent
 //! run 500ms                                      the same while time passes
@@ -104,6 +107,8 @@ fn one(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
             Ok(())
         }
         "deliver" | "drop" | "duplicate" | "hold" => letters(cluster, name, &words[1..]),
+        "inquire" => inquire(cluster, node()?),
+        "transferring" => transferring(cluster, word(1)?),
         "release" => {
             let held = std::mem::take(&mut cluster.held);
             cluster.network.extend(held);
@@ -322,9 +327,16 @@ fn suggest(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
 
 fn request(cluster: &mut Cluster, id: NodeId, verb: &str, arguments: &[&str], acked: Sequence) -> Result<(), String> {
     cluster.node(id)?;
+    let (timeout, arguments) = match arguments.split_last() {
+        Some((last, rest)) if last.starts_with("timeout=") => (span(&last["timeout=".len()..])?, rest),
+        _ => (Span::FOREVER, arguments),
+    };
     let line = [&[verb], arguments].concat().join(" ");
+    let size = |word: &str| word.strip_suffix("KiB")?.parse::<usize>().ok();
+    let expand = |word: &str| size(word).map_or(word.to_string(), |size| "v".repeat(size << 10));
+    let expanded = line.split(' ').map(expand).collect::<Vec<_>>().join(" ");
     let service = "kv-store".parse::<Application>().expect("the store is an application");
-    let (access, payload) = service.parse_line(&line).map_err(|_| format!("`{verb}` needs more words"))?;
+    let (access, payload) = service.parse_line(&expanded).map_err(|_| format!("`{verb}` needs more words"))?;
     cluster.ledger.said(&payload, line);
     if access == Access::Read {
         cluster.tag += 1;
@@ -334,7 +346,7 @@ fn request(cluster: &mut Cluster, id: NodeId, verb: &str, arguments: &[&str], ac
     }
     let session = cluster.session.ok_or("there is no session; `register` opens one")?;
     cluster.sequence.0 += 1;
-    let request = ClientRequest::Write { session, sequence: cluster.sequence, acked, timeout: Span::FOREVER, payload };
+    let request = ClientRequest::Write { session, sequence: cluster.sequence, acked, timeout, payload };
     cluster.last_write = Some(request.clone());
     cluster.ask(id, request);
     Ok(())
@@ -374,6 +386,19 @@ fn again(cluster: &mut Cluster, id: NodeId, acked: Option<&str>) -> Result<(), S
     let acked = acked.and_then(|word| word.strip_prefix("acked=")).map_or(Ok(0), number)?;
     cluster
         .ask(id, ClientRequest::Write { session, sequence, acked: Sequence(acked), timeout: Span::FOREVER, payload });
+    Ok(())
+}
+
+fn inquire(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
+    cluster.node(id)?;
+    let request = cluster.last_write.as_ref().ok_or("there was no write")?.key();
+    cluster.ask(id, ClientRequest::Inquire { request });
+    Ok(())
+}
+
+fn transferring(cluster: &mut Cluster, link: &str) -> Result<(), String> {
+    let (peer, to) = way(link)?;
+    cluster.step(to.ok_or("to whom?")?, Input::Transferring { peer: peer.ok_or("from whom?")? });
     Ok(())
 }
 

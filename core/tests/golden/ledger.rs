@@ -36,7 +36,9 @@ impl Ledger {
             PeerMessage::Accept { batch, .. }
             | PeerMessage::Delegate { batch, .. }
             | PeerMessage::Forward { batch, .. } => self.name(batch),
-            PeerMessage::Entries { entries, .. } => entries.iter().for_each(|(_, batch)| self.name(batch)),
+            PeerMessage::Entries { entries, .. } | PeerMessage::Batches { batches: entries } => {
+                entries.iter().for_each(|(_, batch)| self.name(batch))
+            }
             PeerMessage::Promise(promise) => {
                 promise.entries.iter().filter_map(|entry| entry.accepted.as_ref()).for_each(|(_, b)| self.name(b));
             }
@@ -68,6 +70,7 @@ impl Ledger {
             Command::Register => "register".to_string(),
             Command::KeepAlive { .. } => "keep-alive".to_string(),
             Command::Close { .. } => "close".to_string(),
+            Command::Request { payload: [], .. } => "a repetition without payload".to_string(),
             Command::Request { payload, .. } => {
                 self.lines.get(*payload).cloned().unwrap_or_else(|| "a stranger's request".to_string())
             }
