@@ -9,13 +9,37 @@ use ios_core::{
         Status, Unknown,
     },
     time::{Span, Time},
-    wire::{Encoder, FrameError, FrameReader, Framed, HEAD_LEN, MAGIC, SmallPayloads, VERSION, checksum, decode_frame},
+    wire::{
+        Encoder, FrameError, FrameReader, Framed, HEAD_LEN, LinkReader, MAGIC, Piece, Received, SmallPayloads, VERSION,
+        checksum, decode_frame,
+    },
 };
 use std::fmt::Debug;
 
 /// Checks bytes received from a peer.
 pub fn peer_frame(bytes: &[u8]) {
     check::<PeerMessage>(bytes);
+    // The frames are read as control messages, and as the content of a piece of bulk data.
+    let frames = with_checksums::<PeerMessage>(bytes);
+    let piece = Piece { frame: Some(()), range: 0..frames.len(), is_last: true, wants_echo: true, has_backlog: false };
+    for stream in [bytes, &[&piece.head()[..], &frames, &frames].concat()] {
+        let part = 1 + stream.last().map_or(0, |byte| usize::from(*byte));
+        assert_eq!(read_link([stream]), read_link(stream.chunks(part)), "cut into parts of {part} bytes");
+    }
+}
+
+fn read_link<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> Vec<Result<Received, FrameError>> {
+    let (mut reader, mut payloads) = (LinkReader::default(), SmallPayloads::default());
+    let mut events = Vec::new();
+    for mut part in parts {
+        while let Some(event) = reader.read(&mut part, &mut payloads).transpose() {
+            events.push(event);
+            if events.last().is_some_and(Result::is_err) {
+                return events;
+            }
+        }
+    }
+    events
 }
 
 /// Checks bytes received from a client, and bytes that a client receives.
