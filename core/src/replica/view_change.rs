@@ -8,7 +8,7 @@
 //! journalled before it are durable (H4), so an acceptance in flight is either in the answer or refused. `Prepare` is
 //! answered in chunks, and each chunk names the range that it covers. A chunk is complete for all views below the
 //! promised one, whenever it is made, because nothing below can be accepted any more. [`super::choice`] alone decides
-//! what the new leader proposes.
+//! what the new leader proposes, and [`super::omitted`] fetches the batches that promises name by digest.
 //!
 //! # Why it is live
 //! A pre-vote changes no state. It leads to a candidacy only under two conditions. The repliers that also miss their
