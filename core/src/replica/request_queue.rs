@@ -25,9 +25,12 @@ use crate::{
     interface::Note,
     message::{Refusal, RequestKey},
     options::Options,
-    time::{Span, Time},
+    time::Time,
 };
 use alloc::collections::{VecDeque, vec_deque};
+
+/// The longest pause for a learner, in target delays of the window.
+const PAUSE_MAX: u64 = 8;
 
 /// Tells whether the applied state has executed a write.
 pub type Executed<'a> = &'a dyn Fn(SessionId, Sequence) -> bool;
@@ -45,10 +48,19 @@ pub(super) struct RequestQueue {
     /// This leader's proposals up to these indexes are executed, and durable on its disk.
     executed: Index,
     durable: Index,
-    /// No ordinary command is proposed before this time, so that a learner catches up.
-    paced_until: Time,
+    pace: Pace,
     /// The adaptive batching delay.
     batch_delay: BatchDelay,
+}
+
+/// Makes room for a learner. Under overload it would stay behind for ever, because its link is no wider than those that
+/// the load saturates. So the leader fills its window, lets it drain, and pauses for as long as that took. This needs
+/// no estimate of the rate, which a paced sender cannot measure.
+#[derive(Clone, Copy, Debug)]
+enum Pace {
+    /// No ordinary command is proposed before this time.
+    PausedUntil(Time),
+    BusySince(Time),
 }
 
 /// A proposed batch that is not executed yet.
@@ -85,8 +97,7 @@ pub(super) struct Cut<'a> {
     pub(super) index: Index,
     pub(super) stamp: Stamp,
     pub(super) has_executed: Executed<'a>,
-    /// Whether a learner is behind. Under overload it would stay behind for ever, because its link is no wider than
-    /// those that the load saturates. So the leader then uses only two thirds of its rate.
+    /// Whether a learner is behind: see [`Pace`].
     pub(super) has_learner: bool,
 }
 
@@ -99,7 +110,7 @@ impl RequestQueue {
             waiters: VecDeque::new(),
             executed: Index::ZERO,
             durable: Index::ZERO,
-            paced_until: Time::ZERO,
+            pace: Pace::PausedUntil(Time::ZERO),
             batch_delay: BatchDelay::default(),
         }
     }
@@ -153,6 +164,7 @@ impl RequestQueue {
     /// Removes the next batch from the backlog, and reports its index to the followers that forwarded commands in it.
     /// Returns the batch and its origin.
     pub(super) fn cut(&mut self, turn: &mut Turn, options: &Options, cut: &Cut) -> (Batch, Option<NodeId>) {
+        let is_permitted = self.ordinary_at(turn.now).is_some_and(|at| at <= turn.now);
         let Self { backlog, builder, waiters, .. } = self;
         let (now, index, first) = (turn.now, cut.index, waiters.len());
         let (begun, is_standing) = (backlog.since().unwrap_or(now), backlog.is_standing(now));
@@ -168,10 +180,10 @@ impl RequestQueue {
         };
         let mut room = Room::new(options.max_batch, options.max_batch_bytes);
         backlog.take_urgent(options, index.0, &mut room, &mut take);
-        if now >= self.paced_until {
+        if is_permitted {
             let bytes = backlog.take_ordinary(turn, options, index.0, &mut room, &mut take);
-            if let Some(needed) = backlog.window().time_for(bytes).filter(|_| cut.has_learner && is_standing) {
-                self.paced_until = now + Span(needed.0 / 2 * 3).min(options.election_timeout.times(2));
+            if cut.has_learner && is_standing && bytes > 0 && matches!(self.pace, Pace::PausedUntil(_)) {
+                self.pace = Pace::BusySince(now);
             }
         }
         let batch = builder.finish(cut.stamp);
@@ -190,7 +202,27 @@ impl RequestQueue {
             self.waiting[at].durable.get_or_insert(now);
         }
         self.durable = self.durable.max(index);
+        self.acknowledge(now);
+    }
+
+    /// Frees the window of the batches that are executed and durable.
+    #[inline]
+    fn acknowledge(&mut self, now: Time) {
         self.backlog.acknowledge(now, self.executed.min(self.durable).0);
+        if let Pace::BusySince(since) = self.pace
+            && self.backlog.window().in_flight() == 0
+        {
+            self.pace = Pace::PausedUntil(now + now.since(since).min(self.backlog.window().target().times(PAUSE_MAX)));
+        }
+    }
+
+    /// When the pace permits ordinary commands; `None` until the window has drained.
+    #[inline]
+    fn ordinary_at(&self, now: Time) -> Option<Time> {
+        match self.pace {
+            Pace::PausedUntil(until) => Some(until),
+            Pace::BusySince(since) => (now.since(since) < self.backlog.window().target()).then_some(since),
+        }
     }
 
     /// Refuses all waiting clients. A queued command was not executed; a proposed one may still be.
@@ -232,7 +264,7 @@ impl RequestQueue {
         leader: Option<NodeId>,
     ) -> vec_deque::Drain<'_, Waiter> {
         self.executed = index;
-        self.backlog.acknowledge(turn.now, index.min(self.durable).0);
+        self.acknowledge(turn.now);
         let Some(first) = self.waiting.pop_front_if(|first| first.index <= index) else {
             return self.waiters.drain(..0);
         };
@@ -256,7 +288,7 @@ impl RequestQueue {
         let since = self.backlog.since()?;
         let permitted = match self.backlog.may_send_urgent() {
             true => Time::ZERO,
-            false => self.backlog.may_send_ordinary(now).then_some(self.paced_until)?,
+            false => self.ordinary_at(now).filter(|_| self.backlog.may_send_ordinary(now))?,
         };
         if self.backlog.fills_a_batch(options) {
             return Some(permitted);
