@@ -13,9 +13,9 @@ use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
 use runtime::clock::unix_ns;
 use std::path::Path;
 
-/// A member fills each new segment with zeros. On a slow disk, one segment of the default size would take longer than
-/// several steps. Small ones give all steps the same share of that work.
-const SETTINGS: &str = "[journal]\nsegment_bytes = 4194304\nsegment_records = 4096\n";
+/// No snapshots. One would take half of a slow disk for several steps, whatever their load, and then steps could not be
+/// compared.
+const SETTINGS: &str = "[node]\nsnapshot_interval = 0\nsnapshot_growth = 0\n";
 
 /// The members are killed when this value is dropped.
 pub struct NarrowCluster {
