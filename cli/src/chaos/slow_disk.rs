@@ -4,7 +4,7 @@
 //! library, `slow_disk.c`, is compiled for each run. Each member shares a file with this process, which holds two
 //! numbers of 8 bytes: the limit in bytes per second, and the bytes that were written under a limit.
 
-use crate::exit::Failure;
+use crate::{exit::Failure, temp_dir};
 use std::{
     ffi::OsString,
     fs::{self, File},
@@ -24,8 +24,10 @@ pub struct SlowDisks {
 }
 
 impl SlowDisks {
-    /// Compiles the library into `root`. The error says what is missing.
-    pub fn prepare(root: &Path, ids: Range<u8>) -> Result<Self, String> {
+    /// Compiles the library into a new directory in `parent`, because members may still have mapped the files of an
+    /// earlier call. The error says what is missing.
+    pub fn prepare(parent: &Path, ids: Range<u8>) -> Result<Self, String> {
+        let root = temp_dir::create(parent, "slow-disks").map_err(|failure| failure.message)?;
         let unwritable = |error| format!("cannot write to {}: {error}", root.display());
         let (source, library) = (root.join("slow_disk.c"), root.join("slow_disk.so"));
         fs::write(&source, SOURCE).map_err(unwritable)?;

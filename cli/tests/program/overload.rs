@@ -73,10 +73,10 @@ fn the_benchmark_explains_why_it_cannot_run() {
 #[test]
 fn bursts_are_answered_over_narrow_links_and_slow_disks() {
     let root = tempfile::tempdir().unwrap();
-    let arguments = "chaos --cycles 1 --seed 2 --faults burst,narrow-link,slow-disk --require-all --json --dir .";
+    let arguments = "chaos --cycles 2 --seed 2 --faults burst,narrow-link,slow-disk --require-all --json --dir .";
     let output = ios(arguments, root.path()).output().unwrap();
     assert_success(&output);
-    assert_eq!(report(&output)["rounds"], 3);
+    assert_eq!(report(&output)["rounds"], 6);
 }
 
 /// The gateway repeats a request that gets no answer. The leader must recognise the repeats.
