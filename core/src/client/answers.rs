@@ -349,7 +349,12 @@ impl Client {
     /// Delays an operation by the hint of an overloaded node, by up to as much again, and by `backoff`. Ends it if less
     /// than that would remain for the next attempt.
     fn push_back(&mut self, turn: &mut Turn, tag: Tag, hint: Span, backoff: Span) {
-        self.session.iter_mut().for_each(Session::hold_back);
+        if let Some(session) = &mut self.session {
+            session.hold_back();
+            if let Kind::Write { sequence, lost: false, .. } = &mut self.operations.get_mut(tag).kind {
+                sequence.take().into_iter().for_each(|sequence| session.finish(sequence));
+            }
+        }
         let wait = hint + Span(below(&mut self.rng, hint.0)) + backoff;
         self.operations.set_phase(tag, Phase::Waiting(turn.now + wait));
         if turn.now + wait.times(2) >= self.operations.get_mut(tag).deadline() {
@@ -465,7 +470,8 @@ impl Client {
     fn retry_in_budget(&mut self, turn: &mut Turn, tag: Tag) {
         let interval = self.options.backoff_max;
         if self.retry_budget.spend(turn.now, interval) {
-            self.operations.set_phase(tag, Phase::Ready);
+            let has_sequence = matches!(self.operations.get_mut(tag).kind, Kind::Write { sequence: Some(_), .. });
+            self.operations.set_phase(tag, if has_sequence { Phase::Ready } else { Phase::Queued });
         } else {
             self.push_back(turn, tag, Span(interval.0.div_ceil(2)), Span::ZERO);
         }

@@ -283,7 +283,8 @@ pub struct ClientOptions {
     pub backoff_min: Span,
     /// The longest wait between two attempts.
     pub backoff_max: Span,
-    /// Maximum number of writes in flight. At most 64, because the cluster keeps that many replies for each session.
+    /// Maximum number of writes in flight, apart from refreshes of leases. At most 64, because the cluster keeps that
+    /// many replies for each session.
     pub in_flight_max: usize,
     /// Maximum number of outstanding operations, including those that wait to be sent. Further ones are refused.
     pub operations_max: usize,

@@ -36,7 +36,9 @@
 //! it (`Inquire`). The attempt is lost only if the node says no, or if the connection is silent. A write carries its
 //! remaining time, and an overloaded node refuses it with a hint when to come back. The client waits for that long and
 //! a random part more, and retries within a [budget](retry_budget). If too little time would be left by then, the
-//! operation ends at once, so that its deadline does not meet an open attempt.
+//! operation ends at once, so that its deadline does not meet an open attempt. A refused write without a lost
+//! attempt gives its sequence number back like one that is not done, so that it does not hold up the mark while it
+//! waits. Refreshes of leases go before other writes, and have [some sequence numbers](sending) to themselves.
 //!
 //! A quorum read is attempted as such only once. It needs a phase 1 quorum, which may stay out of reach while the
 //! leader still has its phase 2 quorum. So every further attempt is a leader read, which gives the same guarantee.
@@ -88,10 +90,12 @@ pub use interface::{
 use crate::{
     ids::ClusterId,
     message::Refusal,
+    service::store::request::is_refresh,
     time::{Span, Time},
 };
 use alloc::{string::String, vec::Vec};
 use bytes::Bytes;
+use interface::IN_FLIGHT_LIMIT;
 use links::Links;
 use operations::{Kind, Operations, Phase, SessionRequest, Tag};
 use rand_chacha::{
@@ -120,6 +124,8 @@ pub struct Client {
     /// attempts does not show that.
     lost_session_requests: u32,
     retry_budget: RetryBudget,
+    /// Whether it has refreshed a lease. From then on it keeps some sequence numbers free for refreshes.
+    keeps_leases: bool,
     stage: Stage,
     /// When an election was last suggested to a node, and on which connection.
     suggested: Option<(Time, Tag)>,
@@ -176,6 +182,7 @@ impl Client {
             session_request: None,
             lost_session_requests: 0,
             retry_budget: RetryBudget::default(),
+            keeps_leases: false,
             stage: Stage::Open,
             suggested: None,
             last_tag: Tag(0),
@@ -242,7 +249,10 @@ impl Client {
     }
 
     fn submit(&mut self, turn: &mut Turn, operation: OperationId, ask: Ask, payload: Bytes, deadline: Time) {
-        if let Err(why) = self.may_submit(payload.len()) {
+        // A request of another service that looks like a refresh is only sent earlier.
+        let is_urgent = ask == Ask::Write && is_refresh(&payload);
+        self.keeps_leases |= is_urgent;
+        if let Err(why) = self.may_submit(payload.len(), is_urgent) {
             turn.complete(operation, Outcome::NotDone { why });
             return;
         }
@@ -252,17 +262,17 @@ impl Client {
                 self.operations.insert(tag, Kind::Read { operation, payload, mode }, Phase::Ready, deadline);
             }
             Ask::Write => {
-                let kind = Kind::Write { operation, payload, sequence: None, lost: false };
+                let kind = Kind::Write { operation, payload, sequence: None, lost: false, is_urgent };
                 self.operations.insert(tag, kind, Phase::Queued, deadline);
             }
         }
     }
 
-    fn may_submit(&self, bytes: usize) -> Result<(), WhyNotDone> {
+    fn may_submit(&self, bytes: usize, is_urgent: bool) -> Result<(), WhyNotDone> {
         if self.stage != Stage::Open {
             return Err(WhyNotDone::Closed);
         }
-        if self.outstanding() >= self.options.operations_max {
+        if self.outstanding() >= self.options.operations_max.saturating_add(usize::from(is_urgent) * IN_FLIGHT_LIMIT) {
             return Err(WhyNotDone::QueueFull { limit: self.options.operations_max });
         }
         if bytes > self.options.payload_max {

@@ -46,6 +46,8 @@ pub(super) enum Kind {
         sequence: Option<Sequence>,
         /// Whether the outcome of an attempt is unknown. From then on the write ends as done or unknown.
         lost: bool,
+        /// Whether it only refreshes leases. It then goes before other writes of this client.
+        is_urgent: bool,
     },
     SessionRequest(SessionRequest),
 }
@@ -118,6 +120,10 @@ impl Operation {
         matches!(self.kind, Kind::Write { .. })
     }
 
+    pub fn is_urgent(&self) -> bool {
+        matches!(self.kind, Kind::Write { is_urgent: true, .. })
+    }
+
     pub fn has_lost_a_try(&self) -> bool {
         matches!(self.kind, Kind::Write { lost: true, .. })
     }
@@ -141,16 +147,16 @@ impl Operation {
         self.has_lost_a_try() || self.is_write() && self.is_open()
     }
 
-    /// The values that decide in which lists it is: its phase, and its deadline or the end of the phase, whichever is
-    /// earlier.
-    fn listing(&self) -> (Phase, Time) {
+    /// The values that decide in which lists it is: its phase, its deadline or the end of the phase, whichever is
+    /// earlier, and whether it is an ordinary operation.
+    fn listing(&self) -> (Phase, Time, bool) {
         let end = match self.phase {
             Phase::Queued | Phase::Ready => Time::NEVER,
             Phase::Waiting(until) => until,
             Phase::Open(Try { inquiry: Inquiry::Due(at), .. }) => at,
             Phase::Open(open) => open.until,
         };
-        (self.phase, self.deadline.min(end))
+        (self.phase, self.deadline.min(end), !self.is_urgent())
     }
 
     /// Records that an attempt is sent.
@@ -190,7 +196,8 @@ pub(super) struct Operations {
     table: VecDeque<(Tag, Option<Operation>)>,
     in_hand: usize,
     ready: Sorted<Tag>,
-    queue: Sorted<Tag>,
+    /// Urgent writes come first.
+    queue: Sorted<(bool, Tag)>,
     timers: Sorted<(Time, Tag)>,
 }
 
@@ -278,9 +285,9 @@ impl Operations {
         self.ready.first_above(tag)
     }
 
-    /// The oldest write that waits for a sequence number.
+    /// The next write that waits for a sequence number.
     pub fn first_queued(&self) -> Option<Tag> {
-        self.queue.first()
+        self.queue.first().map(|(_, tag)| tag)
     }
 
     /// The operations with an open attempt at this endpoint, the oldest first.
@@ -298,18 +305,18 @@ impl Operations {
         self.timers.first().map(|(time, _)| time).filter(|time| *time < Time::NEVER)
     }
 
-    fn enlist(&mut self, tag: Tag, (phase, timer): (Phase, Time)) {
+    fn enlist(&mut self, tag: Tag, (phase, timer, is_ordinary): (Phase, Time, bool)) {
         match phase {
-            Phase::Queued => self.queue.insert(tag),
+            Phase::Queued => self.queue.insert((is_ordinary, tag)),
             Phase::Ready => self.ready.insert(tag),
             Phase::Waiting(_) | Phase::Open(_) => {}
         }
         self.timers.insert((timer, tag));
     }
 
-    fn delist(&mut self, tag: Tag, (phase, timer): (Phase, Time)) {
+    fn delist(&mut self, tag: Tag, (phase, timer, is_ordinary): (Phase, Time, bool)) {
         match phase {
-            Phase::Queued => self.queue.remove(tag),
+            Phase::Queued => self.queue.remove((is_ordinary, tag)),
             Phase::Ready => self.ready.remove(tag),
             Phase::Waiting(_) | Phase::Open(_) => {}
         }

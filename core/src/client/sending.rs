@@ -2,6 +2,7 @@
 
 use super::{
     Client, ClientNote, ClientOutput, Stage, Turn,
+    interface::IN_FLIGHT_LIMIT,
     links::State,
     operations::{Inquiry, Kind, Operation, Phase, SessionRequest, Tag, Try},
     session::Session,
@@ -10,6 +11,9 @@ use crate::{
     message::{ClientRequest, ReadMode, RequestKey},
     time::Time,
 };
+
+/// Sequence numbers in flight that only refreshes of leases may use, in a client that keeps leases.
+const URGENT_RESERVE: usize = 8;
 
 impl Client {
     /// Gives up a session that may have expired, and starts the session request that is needed now.
@@ -107,10 +111,12 @@ impl Client {
                 self.send(turn, tag, open);
             }
         }
+        let reserved = if self.keeps_leases { URGENT_RESERVE } else { 0 };
+        let ordinary_max = self.options.in_flight_max.min(IN_FLIGHT_LIMIT - reserved);
         while let Some(tag) = self.operations.first_queued()
             && let Some(session) = &mut self.session
             && trusted
-            && session.has_room(self.options.in_flight_max)
+            && session.has_room(if self.operations.get_mut(tag).is_urgent() { IN_FLIGHT_LIMIT } else { ordinary_max })
         {
             let given = session.assign(tag);
             if let Kind::Write { sequence, .. } = &mut self.operations.get_mut(tag).kind {

@@ -1,6 +1,10 @@
 //! Scripts of a client whose node is slow or overloaded.
 
 use super::*;
+use crate::{
+    ids::LeaseId,
+    service::store::{List, Operation, codec::encode_list},
+};
 use expect_test::expect;
 
 const BUSY: Refusal = Refusal::Overloaded { retry_after: Span::millis(400) };
@@ -106,4 +110,45 @@ fn retries_stay_within_their_budget_and_keep_the_session_and_the_leader() {
     assert!((64 + 60..=64 + 16 + 81).contains(&writes), "{writes} writes");
     assert_eq!(keep_alives, 4);
     assert!(!rig.script.contains("GaveUpSession"));
+}
+
+#[test]
+fn a_refused_write_does_not_hold_up_the_mark_unless_an_attempt_was_lost() {
+    let mut rig = Rig::new(1);
+    rig.in_session().write(1).write(2).refuse_write(0, 2, Refusal::Deposed { leader: None }).tick();
+    rig.refuse_write(0, 1, BUSY).refuse_write(0, 2, BUSY).written(0, 1, 3).pass(Span::secs(1)).check(expect![[r#"
+        > submit o1 Write
+          e0 <- write 1/0 #2 acked 0: p1
+        > submit o2 Write
+        > e0 says refused: leader stepped down; outcome unknown
+        > wake
+          (Retried { operation: OperationId(1), attempt: 2 })
+          e0 <- write 1/0 #2 acked 0: p1
+        > e0 says refused: overloaded: too many requests are waiting
+          e0 <- write 1/0 #3 acked 1: p2
+        > e0 says refused: overloaded: too many requests are waiting
+        > e0 says written 1/0 #3
+          o2 done at 3: OK
+        > 1s pass
+          (Retried { operation: OperationId(1), attempt: 3 })
+          e0 <- write 1/0 #2 acked 1: p1
+    "#]]);
+}
+
+#[test]
+fn a_refresh_overtakes_the_writes_of_its_own_client() {
+    let leases = encode_list(&[LeaseId(7)]);
+    let payload = Bytes::from(encode_list(&[Operation::Refresh { leases: List::new(&leases) }]));
+    let refresh = |rig: &mut Rig, operation| {
+        let (operation, payload) = (OperationId(operation), payload.clone());
+        rig.step("refresh", ClientInput::Submit { operation, ask: Ask::Write, payload, deadline: Time::NEVER });
+    };
+    let mut rig = Rig::with(1, ClientOptions { operations_max: 100, ..ClientOptions::default() });
+    refresh(rig.in_session(), 1);
+    rig.written(0, 1, 1).written(0, 1, 2);
+    (2..200).for_each(|operation| _ = rig.write(operation));
+    assert!(rig.script.contains("o102 not done"), "the client is full");
+    refresh(&mut rig, 200);
+    let Some((_, ClientRequest::Write { sequence, payload: sent, .. })) = rig.sent.last() else { panic!("no write") };
+    assert_eq!((*sequence, sent), (Sequence(2 + 56 + 1), &payload));
 }

@@ -707,9 +707,9 @@ fn collect_writes<'a>(operation: &Operation<'a>, writes: &mut Vec<Written<'a>>) 
 
 /// Whether a request only refreshes leases.
 #[inline]
-pub(super) fn is_refresh(request: &[u8]) -> bool {
-    let refreshes = |operation| matches!(operation, Operation::Refresh { .. });
-    request.first() == Some(&REFRESH) && List::new(request).items().all(refreshes)
+pub(crate) fn is_refresh(request: &[u8]) -> bool {
+    let refreshes = |operation| matches!(operation, Some(Operation::Refresh { .. }));
+    request.first() == Some(&REFRESH) && List::new(request).into_iter().all(refreshes)
 }
 
 /// Checks a whole request, and tells whether it only reads.
