@@ -144,8 +144,13 @@ impl World {
         let now = self.now();
         let process = &mut self.processes[usize::from(id.0)];
         if mem::replace(&mut process.impairment.blocked, blocked) != blocked {
-            let node = (id, process.life);
-            self.queue.put(now, Class::Ready, Item::DiskBlocked { node, blocked });
+            let news = Item::DiskBlocked { node: (id, process.life), blocked };
+            // In the queue it would overtake older news, if the pause ends at this instant.
+            if process.paused {
+                process.held.push(news);
+            } else {
+                self.queue.put(now, Class::Ready, news);
+            }
         }
     }
 }
