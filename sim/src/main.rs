@@ -82,7 +82,7 @@ enum Command {
         /// The seed of the scenario
         #[arg(value_parser = parse::seed)]
         seed: u64,
-        /// The kind of cluster: swarm, beyond, calm or perf
+        /// The kind of cluster: swarm, beyond, calm, perf or overload
         #[arg(long, default_value = "swarm", value_parser = profile)]
         profile: Profile,
     },

@@ -84,6 +84,16 @@ oracles! {
     Availability = "availability",
     /// After faults have stopped, every operation accepted from a live client finishes.
     Liveness = "liveness",
+    /// Load alone causes no election, and ends no session or lease that its owner refreshes.
+    Stability = "stability",
+    /// Under steady overload, the writes that succeed use at least half of the bottleneck.
+    Goodput = "goodput",
+    /// After a load or a fault, service is normal within a small multiple of the time that the backlog needs.
+    Resumption = "resumption",
+    /// Bytes sent, and bytes in the log, stay within a small multiple of the bytes of distinct requests.
+    Amplification = "amplification",
+    /// What a member holds for its peers and clients stays within its budget.
+    Memory = "memory",
     /// No node stops itself, refuses to open or fails an assertion unless a fault justifies it.
     Health = "health",
     /// A message is unchanged after encoding and decoding.

@@ -159,6 +159,10 @@ counters! {
     StatesMiscounted: Fault = "states_miscounted",
     /// Times that all members heard of a view far ahead.
     ViewsOutbid: Fault = "views_outbid",
+    /// Bursts and open loops of large writes.
+    Loads: Fault = "loads",
+    /// Members whose links or disk lost capacity.
+    Narrowed: Fault = "narrowed",
 
     /// Rot that the fault budget did not allow.
     RotRefused: Protocol = "rot_refused",

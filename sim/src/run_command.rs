@@ -40,7 +40,7 @@ pub struct RunArgs {
     #[arg(long, value_name = "A..B", value_parser = seeds)]
     seeds: Option<Range<u64>>,
     /// The kind of cluster that a seed stands for: swarm (all faults), beyond (more damage than can be survived, checks
-    /// safety only), calm (no faults), perf (no faults, large workload)
+    /// safety only), calm (no faults), perf (no faults, large workload), overload (tight resources only)
     #[arg(long, default_value = "swarm", value_parser = profile)]
     profile: Profile,
     /// Number of threads [default: number of processors]

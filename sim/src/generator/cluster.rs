@@ -147,6 +147,7 @@ pub(super) fn workload(draw: &mut Draw, cluster: &Cluster, run: Span) -> Workloa
         in_flight: in_flight as u8,
         watches: 0,
         lockers: 0,
+        lease: Span::ZERO,
         tokens: true,
         tellers: 0,
     }

@@ -48,6 +48,8 @@ pub(crate) enum Aside {
     Restored,
     /// Whether members run programs of different levels.
     Upgrades,
+    /// Whether resources are tight, and how.
+    Overload,
 }
 
 /// Integer draws from one sequence.

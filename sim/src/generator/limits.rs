@@ -140,6 +140,7 @@ mod tests {
         "ops",
         "think",
         "tellers",
+        "lease",
     ];
 
     #[test]

@@ -16,6 +16,7 @@ mod guided;
 mod handovers;
 pub mod limits;
 pub(crate) mod links;
+mod overload;
 mod points;
 mod rare;
 mod repairs;
@@ -33,6 +34,7 @@ use guided::guided;
 use handovers::handovers;
 use ios_core::time::Span;
 use links::queue;
+use overload::{overloaded, squeezed};
 use points::few_points;
 use rare::rare;
 use repairs::repairs;
@@ -50,12 +52,19 @@ pub enum Profile {
     Calm,
     /// No faults and a large workload, to measure the speed of the simulator.
     Perf,
+    /// Only seeds with tight resources and a load above them.
+    Overload,
 }
 
 impl Profile {
     /// All profiles with their names.
-    pub const NAMES: [(Profile, &'static str); 4] =
-        [(Profile::Swarm, "swarm"), (Profile::Beyond, "beyond"), (Profile::Calm, "calm"), (Profile::Perf, "perf")];
+    pub const NAMES: [(Profile, &'static str); 5] = [
+        (Profile::Swarm, "swarm"),
+        (Profile::Beyond, "beyond"),
+        (Profile::Calm, "calm"),
+        (Profile::Perf, "perf"),
+        (Profile::Overload, "overload"),
+    ];
 
     /// The name on the command line.
     pub fn name(self) -> &'static str {
@@ -82,6 +91,7 @@ pub fn generate(profile: Profile, seed: u64) -> Scenario {
             beyond(&mut draw, &mut scenario);
             scenario
         }
+        Profile::Overload => tight(&mut draw, seed),
         Profile::Calm => {
             let cluster = cluster(&mut draw, &mut Draw::aside(seed, Aside::Bytes));
             let run = Scenario::default().run;
@@ -102,6 +112,19 @@ pub fn generate(profile: Profile, seed: u64) -> Scenario {
         },
     };
     debug_assert_eq!(crate::scenario::check::problem(&scenario), None, "seed {seed}:\n{scenario}");
+    scenario
+}
+
+/// Tight resources: for the whole run in a cluster that suits them, or for a while in any cluster.
+fn tight(draw: &mut Draw, seed: u64) -> Scenario {
+    let mut aside = Draw::aside(seed, Aside::Overload);
+    if aside.coin() {
+        return overloaded(draw, seed);
+    }
+    let mut scenario = swarm(draw, seed);
+    if !rare::is_patient(&scenario) {
+        squeezed(&mut aside, &mut scenario);
+    }
     scenario
 }
 

@@ -30,6 +30,8 @@ pub const OPERATIONS_MAX: u32 = 1_000_000;
 pub const KEYS_MAX: u32 = 1 << 16;
 /// The maximum number of times that a fault may recur.
 pub const FLAPS_MAX: u32 = 1000;
+/// The limits that a resource may have, in bytes per second.
+const RATES: std::ops::RangeInclusive<u64> = 1000..=1 << 40;
 /// The largest rate error of a clock, in parts per million.
 pub const SKEW_MAX: i32 = 100_000;
 
@@ -89,6 +91,7 @@ fn directives(scenario: &Scenario) -> Result<(), (&'static str, String)> {
     links(&scenario.client_network).map_err(at("client-network"))?;
     order(scenario).map_err(at("order"))?;
     disk(scenario).map_err(at("disk"))?;
+    time(scenario.processor.message).and(rate(scenario.processor.throughput)).map_err(at("processor"))?;
     clocks(scenario).map_err(at("clocks"))?;
     workload(scenario).map_err(at("workload"))?;
     whole_history(scenario).map_err(at("workload"))?;
@@ -133,6 +136,10 @@ pub(crate) fn time(span: Span) -> Result<(), String> {
     require(span <= TIME_MAX, || format!("{span} is longer than the longest time of a scenario, {TIME_MAX}"))
 }
 
+pub(crate) fn rate(rate: u64) -> Result<(), String> {
+    require(rate == 0 || RATES.contains(&rate), || format!("{rate} bytes per second are not within {RATES:?}"))
+}
+
 fn million(name: &str, chance: u32) -> Result<(), String> {
     require(chance <= 1_000_000, || format!("{name}={chance} is above a million, and means per million"))
 }
@@ -150,6 +157,7 @@ fn links(links: &Links) -> Result<(), String> {
     million("reorder", links.reorder)?;
     million("late", links.late)?;
     million("damage", links.damage)?;
+    rate(links.bandwidth)?;
     require((1..=QUEUE_MAX).contains(&links.queue), || format!("queue={} is not within 1 to {QUEUE_MAX}", links.queue))
 }
 
@@ -166,6 +174,7 @@ fn disk(scenario: &Scenario) -> Result<(), String> {
     million("lost", disk.lost)?;
     million("torn", disk.torn)?;
     million("slow", disk.slow)?;
+    rate(disk.throughput)?;
     require(!disk.beyond || scenario.liveness == Liveness::Off, || {
         "disk damage beyond what the protocol survives needs \"liveness off\"".into()
     })
@@ -197,6 +206,7 @@ fn workload(scenario: &Scenario) -> Result<(), String> {
     require((1..=64).contains(&workload.in_flight), || "in_flight is not within 1 to 64".into())?;
     require(workload.value <= KEYS_MAX, || format!("value={} is above {KEYS_MAX}", workload.value))?;
     require(workload.deletes.0 + workload.cas.0 <= 100, || "deletes and cas are above 100% together".into())?;
+    time(workload.lease)?;
     range("think", workload.think)
 }
 

@@ -1,6 +1,7 @@
 //! Directives of the form `name key=value ...`. One table for each record serves parsing, printing and suggestions.
 
-use super::{Cluster, Disk, Links, Workload};
+use super::{Cluster, Disk, Links, Processor, Workload};
+use crate::world::faults::Writes;
 use ios_core::{
     configuration::Lease,
     options::{Delegate, Participant, Seal, Thrifty},
@@ -222,6 +223,8 @@ record! { Links {
     "late_by" => late_by;
     "damage" => damage;
     "queue" => queue;
+    "bandwidth" => bandwidth;
+    "buffer" => buffer;
 } }
 
 record! { Disk {
@@ -231,6 +234,18 @@ record! { Disk {
     "slow" => slow;
     "slow_by" => slow_by;
     "beyond" => beyond;
+    "throughput" => throughput;
+} }
+
+record! { Processor {
+    "message" => message;
+    "throughput" => throughput;
+} }
+
+record! { Writes {
+    "writes" => writes;
+    "value" => value;
+    "over" => over;
 } }
 
 record! { Workload {
@@ -247,6 +262,7 @@ record! { Workload {
     "in_flight" => in_flight;
     "watches" => watches;
     "lockers" => lockers;
+    "lease" => lease;
     "tokens" => tokens;
     "tellers" => tellers;
 } }

@@ -81,6 +81,8 @@ pub struct Scenario {
     pub order: Order,
     /// Applies to every node's disk.
     pub disk: Disk,
+    /// Applies to every node's processor.
+    pub processor: Processor,
     /// The rate error of each clock in parts per million, sorted by node; missing clocks are exact. A clock advances by
     /// `elapsed + elapsed * ppm / 1_000_000`.
     pub clocks: Vec<(NodeId, i32)>,
@@ -207,6 +209,10 @@ pub struct Links {
     /// The maximum number of messages under way on one link, 1 to [`QUEUE_MAX`]. Further ones are lost, as if the
     /// sender's buffer were full. Applies only in the safety phase.
     pub queue: u32,
+    /// Bytes per second in each direction of each link; 0 for no limit.
+    pub bandwidth: u64,
+    /// Bytes that may wait for that bandwidth. Further messages are lost.
+    pub buffer: u64,
 }
 
 impl Default for Links {
@@ -220,6 +226,8 @@ impl Default for Links {
             late_by: (Span::millis(200), Span::millis(2000)),
             damage: 0,
             queue: QUEUE_MAX,
+            bandwidth: 0,
+            buffer: 64 << 20,
         }
     }
 }
@@ -244,6 +252,8 @@ pub struct Disk {
     /// Allows more damage than the protocol promises to survive: any detectable damage on any member. Then nothing has
     /// to finish, but nothing false may be served either.
     pub beyond: bool,
+    /// Bytes per second, for all files together; 0 for no limit.
+    pub throughput: u64,
 }
 
 impl Default for Disk {
@@ -255,7 +265,23 @@ impl Default for Disk {
             slow: 0,
             slow_by: (Span::millis(20), Span::millis(200)),
             beyond: false,
+            throughput: 0,
         }
+    }
+}
+
+/// The time that a member needs for each message that it receives, from a peer or from a client.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Processor {
+    /// The time for a message of any size.
+    pub message: Span,
+    /// Bytes per second; 0 if bytes take no time.
+    pub throughput: u64,
+}
+
+impl Processor {
+    pub fn is_finite(&self) -> bool {
+        self.message > Span::ZERO || self.throughput > 0
     }
 }
 
@@ -284,6 +310,7 @@ impl Default for Scenario {
             client_network: Links::default(),
             order: Order::default(),
             disk: Disk::default(),
+            processor: Processor::default(),
             clocks: Vec::new(),
             workload: Workload::default(),
             plan: Vec::new(),

@@ -102,6 +102,8 @@ pub struct Workload {
     pub watches: u8,
     /// The number of clients that take turns with a lock.
     pub lockers: u8,
+    /// Unless it is zero, the first holder of the lock keeps it for the whole run, on a lease with this time to live.
+    pub lease: Span,
     /// Whether holders of the lock write with their fencing tokens.
     pub tokens: bool,
     /// The number of clients that move money between accounts.
@@ -124,6 +126,7 @@ impl Default for Workload {
             in_flight: 1,
             watches: 0,
             lockers: 0,
+            lease: Span::ZERO,
             tokens: true,
             tellers: 0,
         }

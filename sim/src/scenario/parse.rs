@@ -34,7 +34,7 @@ impl fmt::Display for ParseError {
 impl std::error::Error for ParseError {}
 
 /// All directives: the first words of lines.
-const DIRECTIVES: [&str; 17] = [
+const DIRECTIVES: [&str; 18] = [
     "ios-scenario",
     "expect",
     "cluster",
@@ -43,6 +43,7 @@ const DIRECTIVES: [&str; 17] = [
     "client-network",
     "order",
     "disk",
+    "processor",
     "clocks",
     "workload",
     "at",
@@ -132,6 +133,7 @@ impl Reader {
             "client-network" => record(&mut scenario.client_network, rest)?,
             "order" => scenario.order = order::read(rest)?,
             "disk" => record(&mut scenario.disk, rest)?,
+            "processor" => record(&mut scenario.processor, rest)?,
             "clocks" => {
                 while let Some((key, value)) = rest.pair() {
                     let ppm = value.parse().map_err(|_| format!("\"{value}\" is not a whole number of millionths"))?;
@@ -240,7 +242,7 @@ pub(crate) fn unknown<'a>(what: &str, name: &str, known: impl IntoIterator<Item 
     }
 }
 
-fn record<R: Record>(record: &mut R, rest: &mut Words<'_>) -> Result<(), String> {
+pub(crate) fn record<R: Record>(record: &mut R, rest: &mut Words<'_>) -> Result<(), String> {
     let mut seen: Vec<&str> = Vec::new();
     while let Some((key, value)) = rest.pair() {
         if seen.contains(&key) {

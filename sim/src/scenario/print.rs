@@ -45,6 +45,7 @@ impl fmt::Display for Scenario {
             writeln!(f, "{}", self.order)?;
         }
         record(f, "disk", &self.disk)?;
+        record(f, "processor", &self.processor)?;
         if !self.clocks.is_empty() {
             write!(f, "clocks")?;
             for (node, ppm) in &self.clocks {

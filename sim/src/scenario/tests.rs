@@ -71,6 +71,8 @@ at 24ms members n0 n2 for=1ms times=3 gap=10ms
 at 25ms reconfigure until=2 every=10ms window=3
 at 20ms slow n3 disk 40ms for=2s
 at 20ms slow leader links 4ms
+at 20ms load writes=20 value=4000 over=1s
+at 20ms narrow leader links 50000 for=1s
 at 80ms heal
 set delay n1>n4 Accept view=1.n0 index=7 40ms
 set drop any>n2 any nth=3
@@ -173,7 +175,7 @@ fn misspelt_words_are_refused_with_their_line_and_a_suggestion() {
     refused(
         "frobnicate",
         "line 2: unknown directive \"frobnicate\"; there are ios-scenario, expect, cluster, seed, network, \
-         client-network, order, disk, clocks, workload, at, when, before, after, set, run, liveness",
+         client-network, order, disk, processor, clocks, workload, at, when, before, after, set, run, liveness",
     );
 }
 

@@ -48,7 +48,8 @@ impl Draft {
 
     /// The positions of lines with settings, which precede the plan.
     pub(super) fn settings(&self) -> Vec<usize> {
-        let directives = ["cluster ", "network ", "client-network ", "order ", "disk ", "clocks ", "workload "];
+        let directives =
+            ["cluster ", "network ", "client-network ", "order ", "disk ", "processor ", "clocks ", "workload "];
         let sets = |line: &String| directives.iter().any(|word| line.starts_with(word));
         (0..self.lines.len()).filter(|place| sets(&self.lines[*place])).collect()
     }

@@ -196,7 +196,7 @@ impl World {
     }
 
     /// The configuration of the latest epoch that a member has entered.
-    fn latest_configuration(&self) -> &Configuration {
+    pub(super) fn latest_configuration(&self) -> &Configuration {
         let genesis = || &self.config.as_ref().expect("set before any node starts").configuration;
         self.availability.changed.as_ref().map_or_else(genesis, |(_, configuration)| configuration)
     }
@@ -279,7 +279,8 @@ impl World {
             let has_all = |status: &Status| !status.log_incomplete && status.unknown == 0 && !has_lost_state(status);
             let is_well = status.as_ref().is_some_and(|status| is_founded(status) && has_all(status))
                 && process.impairment == Impairment::default()
-                && !process.clock.stands_still(now);
+                && !process.clock.stands_still(now)
+                && !self.has_backlog();
             if !is_well {
                 self.availability.disturb(process.id, now);
             }

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use ios_core::{
     client::{
         Ask, ClientInput, ClientOutput, OperationId, WatchId,
-        recipes::{Claim, ClaimOptions, Fence, Holding, Recipe, RecipeInput, RecipeOutput, Report, Target},
+        recipes::{Claim, ClaimOptions, End, Fence, Holding, Recipe, RecipeInput, RecipeOutput, Report, Target},
     },
     ids::Revision,
     service::store::{Operation, Transaction, codec::encode_list},
@@ -130,14 +130,13 @@ impl World {
             ClaimStep::Begin => {
                 let waits =
                     if choose.chance(250_000, Stream::Claim, &words) { draw(1, 500, 0) } else { Span::secs(600) };
-                let options = ClaimOptions {
-                    target: Some(Target::lock(LOCK)),
-                    ttl: draw(150, LEASE_MAX.0 / 1_000_000, 1),
-                    give_up: now + waits,
+                let (ttl, keeps) = match self.scenario.workload.lease {
+                    Span::ZERO => (draw(150, LEASE_MAX.0 / 1_000_000, 1), draw(0, 300, 2)),
+                    ttl => (ttl, self.scenario.run),
                 };
+                let options = ClaimOptions { target: Some(Target::lock(LOCK)), ttl, give_up: now + waits };
                 let seed = choose.u64(Stream::Claim, &words);
                 let first = FIRST + client.claims_begun * RANGE;
-                let keeps = draw(0, 300, 2);
                 client.claim = Some(SimClaim { recipe: Claim::new(options, seed), first, wakes_at: None, keeps });
                 RecipeInput::Wake
             }
@@ -173,7 +172,13 @@ impl World {
                 return Some(ClientInput::Unwatch { watch: WatchId(first + watch.0) });
             }
             RecipeOutput::Report(Report::Held(holding) | Report::InDoubt(holding)) => self.holds(name, first, holding),
-            RecipeOutput::Report(Report::Ended(_)) => self.holds_no_more(name),
+            RecipeOutput::Report(Report::Ended(end)) => {
+                // The leases of other claims may be shorter than any answer takes.
+                if end == End::Lost && self.scenario.workload.lease > Span::ZERO {
+                    self.judge_loss(|| format!("the lease of c{name}"));
+                }
+                self.holds_no_more(name);
+            }
             RecipeOutput::Report(_) => {}
             RecipeOutput::Finished => {
                 self.clients[usize::from(name)].claim = None;

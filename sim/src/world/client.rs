@@ -121,6 +121,10 @@ pub enum Origin {
     Workload,
     /// The liveness phase.
     Fresh,
+    /// A burst or an open loop.
+    Load,
+    /// The test whether service is normal after a load.
+    Probe,
 }
 
 /// Encodes an operation for the store.

@@ -13,6 +13,7 @@ use super::{
     item::{Item, Life},
     network::MessageKey,
     process::HELD_MAX,
+    resources::request_bytes,
     subject::past_of_subject,
     tellers::Teller,
     trace_event::{Loss, MessageId, TraceEvent},
@@ -160,7 +161,7 @@ impl World {
                 let delay = self.network.notice(node.0, client, connection.0);
                 self.break_connection(connection, delay);
             }
-            self.hand_in(node, item);
+            self.read(client, node, item);
             return;
         }
         let why = if process.runs() { Loss::Gone } else { Loss::Down };
@@ -396,6 +397,9 @@ impl World {
                     self.trace(TraceEvent::ClientNoted { client: name, note });
                 }
                 self.count_client_note(&note);
+                if let ClientNote::GaveUpSession { .. } = note {
+                    self.judge_loss(|| format!("the session of c{name}"));
+                }
             }
             ClientOutput::Closed => {}
         }
@@ -433,12 +437,13 @@ impl World {
         item: impl FnOnce(MessageId) -> Item,
     ) {
         let link = self.ends(connection);
-        let now = self.now();
-        let (counters, used) = (&mut self.outcome.counters, &mut self.outcome.used);
-        let mut arrivals = self.network.send(now, link, key, counters, used);
         let subject = key.subject;
         let message_id = self.next_message_id();
         let mut item = item(message_id);
+        let bytes = if let Item::Request { request, .. } = &item { request_bytes(request) } else { 0 };
+        self.judge_request(bytes);
+        let leaves = self.departure(link, || bytes);
+        let mut arrivals = self.launch(leaves, link, key);
         match (&item, arrivals.damage) {
             (Item::Request { request, .. }, Some(bits)) => {
                 self.refuse_damaged(request, bits);
@@ -560,6 +565,7 @@ impl World {
                 self.report_violation(Oracle::Linearizability, text);
             }
         }
+        self.see_end(place, done);
         self.fold(u64::from(number) << 8 | u64::from(name));
         self.after_operation(name, number, origin, done);
     }
@@ -571,7 +577,7 @@ impl World {
             self.queue.put(now, Class::Ready, Item::Line { line, it: None });
         }
         match origin {
-            Origin::Plan => {}
+            Origin::Plan | Origin::Load | Origin::Probe => {}
             Origin::Workload => self.think(name),
             Origin::Fresh => self.fresh_ended(name, done),
         }

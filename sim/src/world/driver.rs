@@ -10,9 +10,10 @@ use super::{
     disk::Doubt,
     event_queue::Class,
     item::{Item, Life},
-    network::MessageKey,
+    network::{Arrivals, MessageKey},
     plan::ProtocolEvent,
     process::HELD_MAX,
+    resources::{message_bytes, response_bytes},
     trace_event::TraceEvent,
 };
 use crate::{
@@ -26,7 +27,7 @@ use ios_core::{
     interface::{CloseReason, DiskAction, DiskError, DiskResult, Fault, Input, Note, Output, ReadDisk, Timer},
     journal::ROOM_PAUSE,
     message::{ClientRequest, ClientResponse, LinkRefusal, PeerMessage, RequestKey},
-    time::Span,
+    time::{Span, Time},
 };
 use std::mem;
 
@@ -51,8 +52,9 @@ impl World {
         match item {
             Item::Deliver { from, to, .. } => {
                 self.network.arrived(from.0, to.0);
-                self.hand_in(to, item);
+                self.read(from.0, to, item);
             }
+            Item::Processed { node } => self.processed(node.0),
             Item::Link { node, .. } => self.hand_in(node.0, item),
             Item::Turn { node } | Item::Timer { node } => {
                 if self.listener.is_some() {
@@ -91,9 +93,10 @@ impl World {
             process.runs() && process.life == life
         };
         match item {
-            Item::DiskDone { node, .. } | Item::DiskTold { node, .. } | Item::DiskBlocked { node, .. } => {
-                !alive(self, *node)
-            }
+            Item::DiskDone { node, .. }
+            | Item::DiskTold { node, .. }
+            | Item::DiskBlocked { node, .. }
+            | Item::Processed { node } => !alive(self, *node),
             Item::Link { node, peer, up } => !alive(self, *node) || (*up && !alive(self, *peer)),
             Item::Turn { node } => {
                 let process = &mut self.processes[usize::from(node.0)];
@@ -327,9 +330,9 @@ impl World {
     }
 
     fn transmit(&mut self, from: NodeId, to: NodeId, key: MessageKey, message: PeerMessage) {
-        let now = self.now();
-        let (counters, used) = (&mut self.outcome.counters, &mut self.outcome.used);
-        let arrivals = self.network.send(now, (from.0, to.0), key, counters, used);
+        self.judge_traffic(from, to, &message);
+        let leaves = self.departure((from.0, to.0), || message_bytes(&message));
+        let arrivals = self.launch(leaves, (from.0, to.0), key);
         self.see_delay(from, to, arrivals);
         let subject = key.subject;
         let message_id = self.next_message_id();
@@ -349,6 +352,13 @@ impl World {
             self.queue.put(again, Class::Ready, Item::Deliver { from, to, message_id, message });
         }
         self.queue.put(first, Class::Ready, Item::Deliver { from, to, message_id, message });
+    }
+
+    /// Decides the fate of a message that leaves its send buffer at the given time, unless it did not fit in.
+    #[inline]
+    pub(super) fn launch(&mut self, leaves: Option<Time>, link: (u8, u8), key: MessageKey) -> Arrivals {
+        let (counters, used) = (&mut self.outcome.counters, &mut self.outcome.used);
+        leaves.map_or(Arrivals::FULL, |leaves| self.network.send(leaves, link, key, counters, used))
     }
 
     fn reply(&mut self, id: NodeId, life: Life, connection: ConnectionId, response: ClientResponse) -> bool {
@@ -371,8 +381,8 @@ impl World {
         if let Some(known) = known {
             let client = self.scenario.cluster.nodes + known.client.0;
             let key = MessageKey { subject, number: connection.0 };
-            let (counters, used) = (&mut self.outcome.counters, &mut self.outcome.used);
-            let arrivals = self.network.send(now, (id.0, client), key, counters, used);
+            let leaves = self.departure((id.0, client), || response_bytes(&response));
+            let arrivals = self.launch(leaves, (id.0, client), key);
             let message_id = self.next_message_id();
             if self.listener.is_some() {
                 self.trace_sent(message_id, (id.0, client), subject, arrivals, response.to_string());
@@ -394,7 +404,7 @@ impl World {
 
     /// Submits a disk operation.
     fn submit(&mut self, id: NodeId, life: Life, op: OpId, action: DiskAction) {
-        let (now, node) = (self.now(), u64::from(id.0));
+        let node = u64::from(id.0);
         let nth = self.processes[usize::from(id.0)].disk.next_operation();
         let disk = &self.scenario.disk;
         let words = [node, u64::from(life), op.0];
@@ -415,7 +425,7 @@ impl World {
         }
         let runs = self.processes[usize::from(id.0)].disk.submit(op, life, action, takes);
         if runs {
-            self.queue.put(now + takes, Class::Ready, Item::DiskDone { node: (id, life), op });
+            self.run_on_disk(id, op, takes);
         }
     }
 
@@ -459,7 +469,7 @@ impl World {
             (action, next, None)
         };
         if let Some((op, takes)) = next {
-            self.queue.put(now + takes, Class::Ready, Item::DiskDone { node: (id, life), op });
+            self.run_on_disk(id, op, takes);
         }
         if self.listener.is_some() {
             let node = id;
@@ -564,6 +574,7 @@ impl World {
         }
         self.count_note(note);
         self.mark_note(id, note);
+        self.judge_note(id, note);
         self.check(|ghost| ghost.note(now, id, note));
         if let Note::Proposed { index, recovered: true, .. } = note {
             self.check_recovery_window(id, *index);

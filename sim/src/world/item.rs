@@ -89,6 +89,11 @@ pub enum Item {
     Timer {
         node: NodeId,
     },
+    /// A member's processor is done with a message.
+    Processed {
+        /// The member and its incarnation.
+        node: (NodeId, Life),
+    },
     /// A disk operation ends.
     DiskDone {
         /// The member and its incarnation.
@@ -196,6 +201,7 @@ impl Item {
             Item::Claim { client, .. } => (22, u64::from(client.0), u64::from(client.1)),
             Item::Transfer { client } => (23, u64::from(client.0), u64::from(client.1)),
             Item::Backup { node, .. } => (24, u64::from(node.0), 0),
+            Item::Processed { node } => (25, u64::from(node.0.0), 0),
             Item::Fresh { client } => (17, u64::from(*client), 0),
             Item::Line { line, it } => (15, *line as u64, it.map_or(0, |node| u64::from(node.0) + 1)),
             Item::Start { .. } | Item::Fault { .. } => (16, 0, 0),

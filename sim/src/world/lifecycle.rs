@@ -83,6 +83,8 @@ impl World {
         self.mark_death(id);
         let now = self.now();
         self.availability.stopped(id, now);
+        self.free_resources(id);
+        self.see_stop();
         let process = &mut self.processes[usize::from(id.0)];
         let life = process.life;
         (process.node, process.due) = (None, None);

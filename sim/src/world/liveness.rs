@@ -76,6 +76,10 @@ impl World {
         self.mark_healing();
         self.healing = self.progress();
         self.plan.clear();
+        // Behind a narrow link, a leader outside the core would set the pace for ever.
+        for process in &mut self.processes {
+            (process.impairment.bandwidth, process.impairment.throughput) = (0, 0);
+        }
         self.heal_nodes(self.budget.core());
         if !self.is_founded() {
             self.heal_nodes(self.processes.iter().map(|process| process.id).collect());

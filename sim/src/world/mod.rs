@@ -15,6 +15,7 @@
 //! | --- | --- |
 //! | [`event_queue`], [`item`] | the event queue |
 //! | [`network`], [`disk`], [`clock`] | the three things a node relies on, each as faulty as its contract permits |
+//! | `resources`, `overload` | finite bandwidth, throughput and processor time, and what load must not cause |
 //! | `extents` | the contents of a file on a simulated disk |
 //! | [`process`], `driver` | members, and the loop around one step of a node |
 //! | [`client`], `client_driver` | clients, and the loop around one step of a client |
@@ -61,9 +62,11 @@ mod message_budget;
 pub mod meter;
 pub mod network;
 mod notes;
+mod overload;
 pub mod plan;
 pub mod process;
 mod rebuilding;
+mod resources;
 mod silence;
 mod subject;
 mod tellers;
@@ -101,8 +104,10 @@ use item::Item;
 use message_budget::Progress;
 use meter::Meter;
 use network::Network;
+use overload::Overload;
 use plan::{Plan, ProtocolEvent, Recording};
 use process::Process;
+use resources::Resources;
 use std::{
     cell::RefCell,
     panic::{AssertUnwindSafe, catch_unwind},
@@ -147,6 +152,8 @@ pub struct World {
     connections: Vec<Connection>,
     budget: FaultBudget,
     availability: Availability,
+    resources: Resources,
+    overload: Overload,
     ghost: Option<Ghost>,
     history: History,
     records: Vec<Record>,
@@ -283,6 +290,7 @@ impl World {
         self.connections.clear();
         self.history = History::new();
         self.availability.reset(scenario.cluster.nodes);
+        (self.resources, self.overload) = (Resources::new(scenario), Overload::new(scenario));
         self.records.clear();
         self.past = Past::default();
         self.lock = Lock::default();
@@ -348,6 +356,7 @@ impl World {
                 Some(item) => {
                     self.process_item(item);
                     self.judge_availability();
+                    self.judge_overload();
                 }
                 None => {
                     self.queue.skip_to(until);

@@ -51,6 +51,9 @@ pub struct Arrivals {
 }
 
 impl Arrivals {
+    /// Of a message for which its link has no room.
+    pub const FULL: Self = Self { times: [None; 3], damage: None, full: true };
+
     /// In no particular order.
     pub fn iter(self) -> impl Iterator<Item = Time> {
         self.times.into_iter().flatten()
@@ -197,7 +200,7 @@ impl Network {
         }
         if u32::from(link.under_way) >= self.family(from, to).queue {
             counters.count(Counter::MessagesOverflowed);
-            return Arrivals { full: true, ..Arrivals::default() };
+            return Arrivals::FULL;
         }
         let key = self.decision_key(place, key);
         let arrivals = self.arrivals(now, (from, to), key, fate, counters);

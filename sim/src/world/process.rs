@@ -77,6 +77,10 @@ pub struct Impairment {
     pub failing: Option<Option<Span>>,
     /// Additional latency of every disk operation.
     pub slow_disk: Span,
+    /// Bytes per second on each link to or from another member; 0 for the usual bandwidth.
+    pub bandwidth: u64,
+    /// Bytes per second of the disk; 0 for the usual throughput.
+    pub throughput: u64,
     /// Whether the disk has no free space.
     pub full: bool,
     /// Whether the disk takes no writes.

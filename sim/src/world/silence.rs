@@ -52,6 +52,7 @@ impl World {
         let core = self.budget.core();
         let hears_leader = !self.leader_is_cut_off();
         let last_epoch = self.last_epoch();
+        let longest_lease = LEASE_MAX.max(self.scenario.workload.lease);
         let mut first: Option<Index> = None;
         for id in core.iter() {
             let Some(node) = &self.processes[usize::from(id.0)].node else { return Some(format!("{id} is down")) };
@@ -75,7 +76,7 @@ impl World {
                 format!("has commit index {commit_index}, another member {common}")
             } else if hears_leader && sessions > 0 && self.must_expire(node.configuration().session_ttl()) {
                 format!("still has {sessions} sessions")
-            } else if hears_leader && node.service().next_expiry().is_some() && self.must_expire(LEASE_MAX) {
+            } else if hears_leader && node.service().next_expiry().is_some() && self.must_expire(longest_lease) {
                 "still has leases".to_string()
             } else {
                 continue;

@@ -240,6 +240,7 @@ fn an_ordinary_run_violates_nothing_and_every_oracle_checks_it() {
     for (oracle, looks) in play.ghost.checks().iter() {
         let by_the_world = [Oracle::Linearizability, Oracle::Availability, Oracle::Liveness, Oracle::Health];
         let elsewhere = by_the_world.contains(&oracle)
+            || (Oracle::Stability..=Oracle::Memory).contains(&oracle)
             || matches!(
                 oracle,
                 Oracle::Encoding | Oracle::Determinism | Oracle::Watch | Oracle::Lock | Oracle::Transaction

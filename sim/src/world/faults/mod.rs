@@ -10,6 +10,7 @@ mod clients;
 mod clocks;
 mod disks;
 mod links;
+mod load;
 mod machines;
 mod members;
 mod messages;
@@ -20,6 +21,7 @@ pub use changes::{Retry, Settings};
 pub use clocks::{Ppm, Shift};
 pub use disks::{Blocked, Slow};
 pub use links::Sides;
+pub use load::{Rate, Writes};
 pub use machines::Power;
 pub use messages::Round;
 
@@ -240,6 +242,11 @@ faults! {
     "members" Members { nodes: NodeSet, lasting: Lasting }
     /// Repeats `change leader` until the cluster reaches the given epoch, by any change, or until the faults end.
     "reconfigure" Reconfigure { retry: Retry, settings: Settings }
+
+    /// Clients begin large writes in turn, whether or not earlier ones have ended. `c0` takes part only if it is alone.
+    "load" Load { writes: Writes }
+    /// The node's disk, or each link between it and another member, moves only so many bytes per second.
+    "narrow" Narrow { node: Target, what: Slow, to: Rate, lasting: Lasting }
 }
 
 impl Action {

@@ -1,0 +1,194 @@
+//! Finite resources, and load that exceeds them.
+//!
+//! Sizes are scaled down, so that these seeds cost about as much as others: the bottleneck moves 32 to 128 KiB in an
+//! election timeout, and one value takes up to half of that.
+
+use super::{
+    cluster::{cluster, links},
+    draw::{Aside, Draw, two_digits},
+    faults::plan,
+    kinds,
+};
+use crate::{
+    scenario::{
+        Action, Cluster, Condition, Disk, Flap, Lasting, Line, Links, Liveness, Processor, Scenario, Target, Workload,
+    },
+    world::faults::{Crash, CrashAll, Load, Members, Narrow, Power, Rate, Slow, Writes},
+};
+use ios_core::{
+    ids::NodeId,
+    options::Options,
+    quorum::QuorumSpec,
+    time::{Span, Time},
+};
+
+/// The proportions of one seed.
+#[derive(Clone, Copy)]
+struct Scale {
+    timeout: Span,
+    /// Bytes that the bottleneck moves in an election timeout.
+    capacity: u64,
+    value: u64,
+}
+
+impl Scale {
+    fn draw(draw: &mut Draw, timeout: Span) -> Self {
+        let capacity = draw.log(32 << 10, 128 << 10);
+        Self { timeout, capacity, value: two_digits(draw.log(capacity / 16, capacity / 2)) }
+    }
+
+    /// The rate of the bottleneck, in bytes per second.
+    fn rate(self) -> u64 {
+        two_digits(self.capacity * 1_000_000_000 / self.timeout.0)
+    }
+
+    /// As many writes as the bottleneck moves in so many election timeouts.
+    fn load(self, timeouts: u64, over: Span) -> Action {
+        let writes = (self.capacity * timeouts / self.value) as u32;
+        Load { writes: Writes { writes, value: self.value as u32, over } }.into()
+    }
+}
+
+fn at(time: Span, action: Action) -> Line {
+    Line { condition: Condition::At(Time(time.0)), action }
+}
+
+/// A cluster whose limits are its resources. In three of four seeds the oracles of overload judge it. The others add
+/// the usual faults.
+pub(super) fn overloaded(draw: &mut Draw, seed: u64) -> Scenario {
+    let cluster = roomy_cluster(draw, seed);
+    let timeout = cluster.options.election_timeout;
+    let scale = Scale::draw(draw, timeout);
+    let delay = Span(draw.log_time(50_000, timeout.0 / 100));
+    let network = Links { delay: (delay, delay.times(2)), ..Links::default() };
+    let mut scenario = Scenario {
+        seed,
+        client_network: network.clone(),
+        network,
+        disk: Disk { latency: (Span(delay.0 / 2), delay), ..Disk::default() },
+        workload: Workload { ops: 12, think: (Span::ZERO, timeout.times(4)), ..Workload::default() },
+        liveness: Liveness::Core { nodes: Vec::new(), within: timeout.times(200).max(Span::secs(30)) },
+        cluster,
+        ..Scenario::default()
+    };
+    if draw.coin() {
+        (scenario.workload.lockers, scenario.workload.lease) = (1, timeout.times(draw.range(8, 12)));
+    }
+    resources(draw, scale, &mut scenario);
+    let begin = timeout.times(draw.range(5, 6));
+    let (load, lasts) = if draw.coin() {
+        let timeouts = draw.log(2, 8);
+        (scale.load(timeouts, Span::ZERO), timeouts)
+    } else {
+        (scale.load(11 * draw.log(2, 10), timeout.times(11)), 11)
+    };
+    scenario.plan.push(at(begin, load));
+    scenario.run = begin + timeout.times(lasts + 28);
+    if draw.one_in(4) {
+        scenario.run = begin + timeout.times(lasts + 4);
+        usual_faults(draw, &mut scenario);
+    } else {
+        let midway = begin + Span(draw.time(timeout.0 / 4, timeout.0 * lasts.min(4)));
+        hardship(draw, scale, midway, &mut scenario);
+    }
+    scenario
+}
+
+/// Any way to replicate, with a window, queues, a log and timeouts that leave room for the load.
+fn roomy_cluster(draw: &mut Draw, seed: u64) -> Cluster {
+    let any = cluster(draw, &mut Draw::aside(seed, Aside::Bytes));
+    let Options { heartbeat, election_timeout, explicit_commit, thrifty, participant, delegate, .. } = any.options;
+    let mut cluster = Cluster {
+        nodes: *draw.pick(&[3, 3, 3, 4, 5]),
+        window: draw.log(8, 64),
+        implicit_commit: any.implicit_commit,
+        clients: draw.range(2, 5) as u8,
+        session_ttl: election_timeout.times(draw.range(12, 24)),
+        client_retry: election_timeout.times(draw.range(1, 2)),
+        client_deadline: election_timeout.times(draw.range(8, 12)),
+        before_force: if draw.coin() { 4 } else { 0 },
+        ..Cluster::default()
+    };
+    if draw.one_in(8) {
+        cluster.quorum = QuorumSpec::Fixed(draw.range(2, cluster.nodes.into()) as i64);
+    }
+    let options = &mut cluster.options;
+    (options.heartbeat, options.election_timeout) = (heartbeat, election_timeout);
+    (options.explicit_commit, options.thrifty, options.participant) = (explicit_commit, thrifty, participant);
+    options.delegate = if draw.coin() { delegate } else { options.delegate };
+    options.max_batch_bytes = draw.log(4 << 10, 64 << 10) as usize;
+    options.snapshot_block = draw.log(4 << 10, 16 << 10) as u32;
+    options.journal.segment_bytes = 256 << 10;
+    if draw.one_in(3) {
+        options.snapshot_growth = draw.log(64 << 10, 256 << 10);
+    }
+    cluster
+}
+
+/// Links or disks are the bottleneck. The other resources are often limited too.
+fn resources(draw: &mut Draw, scale: Scale, scenario: &mut Scenario) {
+    let rate = scale.rate();
+    let mut wider = |least| if draw.coin() { rate * draw.log(least, 4 * least) } else { 0 };
+    let (other, processor) = (wider(2), wider(16));
+    scenario.client_network.bandwidth = wider(16);
+    if processor > 0 {
+        scenario.processor = Processor { message: Span(scale.timeout.0 / 2000), throughput: processor };
+    }
+    (scenario.network.bandwidth, scenario.disk.throughput) = if draw.one_in(3) { (other, rate) } else { (rate, other) };
+    scenario.network.buffer = two_digits(scale.capacity * 16);
+}
+
+/// What else the cluster has to bear in the middle of its load, if anything.
+fn hardship(draw: &mut Draw, scale: Scale, midway: Span, scenario: &mut Scenario) {
+    let (timeout, nodes) = (scale.timeout, scenario.cluster.nodes);
+    let (power, lasts) = (Power(draw.coin()), Span(draw.log_time(timeout.0, timeout.0 * 8)));
+    let action = match draw.range(0, 7) {
+        0 => Crash { node: Target::Leader, power, back: draw.coin().then_some(lasts) }.into(),
+        1 => Crash { node: draw.node(nodes), power, back: Some(lasts) }.into(),
+        2 => CrashAll { power, back: Some(timeout) }.into(),
+        3 => {
+            // A value still passes within an election timeout.
+            let (what, to) = (*draw.pick(&[Slow::Disk, Slow::Links]), Rate(scale.rate() * draw.range(5, 8) / 10));
+            Narrow { node: draw.node(nodes), what, to, lasting: Some(lasts).into() }.into()
+        }
+        4 if nodes > 3 && scenario.cluster.quorum == QuorumSpec::Majority => {
+            scenario.cluster.spares = 1;
+            let lasting = Lasting { time: Some(Span::millis(1)), flap: Some(Flap { times: 30, gap: timeout }) };
+            Members { nodes: (0..nodes).map(NodeId).collect(), lasting }.into()
+        }
+        _ => return,
+    };
+    scenario.plan.push(at(midway, action));
+}
+
+fn usual_faults(draw: &mut Draw, scenario: &mut Scenario) {
+    let mut kinds = kinds(draw, false, false);
+    // The lease of a lock needs clocks that do not jump.
+    kinds.clock_jumps = false;
+    let Links { bandwidth, buffer, delay, .. } = scenario.network;
+    let faulty = links(draw, scenario.cluster.options.election_timeout, kinds.links);
+    scenario.network = Links { bandwidth, buffer, delay, ..faulty };
+    plan(draw, &kinds, scenario);
+    super::extend_timeouts(scenario, kinds.slow || kinds.order);
+}
+
+/// Adds a burst of large values to any scenario, and narrows the links or disks of some members meanwhile.
+pub(super) fn squeezed(draw: &mut Draw, scenario: &mut Scenario) {
+    let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout);
+    let scale = Scale::draw(draw, timeout);
+    let scale = Scale { value: scale.value.min(8000), ..scale };
+    let begin = Span(draw.time(run / 10, run * 6 / 10));
+    let (what, lasts) = (*draw.pick(&[Slow::Disk, Slow::Links, Slow::Links]), Span(draw.time(run / 10, run / 2)));
+    for node in scenario.cluster.members() {
+        if !draw.one_in(3) {
+            let narrow = Narrow { node: Target::Node(node), what, to: Rate(scale.rate()), lasting: Some(lasts).into() };
+            scenario.plan.push(at(begin, narrow.into()));
+        }
+    }
+    let (timeouts, over) = (draw.range(1, 2), if draw.coin() { Span::ZERO } else { lasts });
+    scenario.plan.push(at(begin, scale.load(timeouts, over)));
+    // The state grows by the burst, and a snapshot of it must still take few blocks.
+    let options = &mut scenario.cluster.options;
+    options.snapshot_block = options.snapshot_block.max((scale.capacity * timeouts / 32) as u32);
+    options.length_bytes = options.length_bytes.max(scale.value * 4);
+}

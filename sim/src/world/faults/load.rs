@@ -1,0 +1,128 @@
+//! Load above the capacity, and faults that take capacity away.
+
+use super::{Fault, Load, Narrow, Occurrence, Slow};
+use crate::{
+    outcome::Counter,
+    scenario::{
+        Operation, Scenario, Verb,
+        argument::Argument,
+        check,
+        fields::{Record, Value},
+        parse::{Words, record},
+    },
+    world::{World, client::Origin, item::Item, trace_event::FaultText},
+};
+use ios_core::{ids::NodeId, time::Span};
+use std::fmt;
+
+/// The number of keys that a load writes.
+const KEYS: u32 = 4;
+
+/// `writes=N value=BYTES over=TIME`: writes at even intervals, or all at once.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Writes {
+    pub writes: u32,
+    pub value: u32,
+    pub over: Span,
+}
+
+impl Default for Writes {
+    fn default() -> Self {
+        Self { writes: 1, value: 8192, over: Span::ZERO }
+    }
+}
+
+impl Argument for Writes {
+    fn read(rest: &mut Words<'_>) -> Result<Self, String> {
+        let mut writes = Self::default();
+        record(&mut writes, rest).map(|()| writes)
+    }
+
+    fn write(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.settings().iter().try_for_each(|setting| write!(f, " {setting}"))
+    }
+
+    fn check(&self, scenario: &Scenario, _: bool) -> Result<(), String> {
+        let (Self { writes, value, over }, most) = (*self, check::KEYS_MAX);
+        check::require(scenario.cluster.clients > 0, || "a load needs at least one client".into())?;
+        check::require((1..=most).contains(&writes), || format!("writes={writes} is not within 1 to {most}"))?;
+        check::require(value <= most, || format!("value={value} is above {most}"))?;
+        check::time(over)
+    }
+}
+
+impl Fault for Load {
+    /// Each occurrence is one write.
+    fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
+        if world.subject.is_some() {
+            return false;
+        }
+        let (Writes { writes, value: bytes, over }, Occurrence { line, nth, .. }) = (self.writes, occurrence);
+        if nth == 0 {
+            world.outcome.counters.count(Counter::Loads);
+            world.see_load(self.writes);
+        }
+        if nth + 1 < writes {
+            let next = Item::Fault { occurrence: Occurrence { nth: nth + 1, ..occurrence }, begins: true };
+            world.later(Some(Span(over.0 / u64::from(writes))), next);
+        }
+        let others = u32::from(world.scenario.cluster.clients) - 1;
+        let client = nth.checked_rem(others).map_or(0, |other| other as u8 + 1);
+        let mut value = format!("{line}:{nth}").into_bytes();
+        value.resize(value.len().max(bytes as usize), b'.');
+        let put = Verb::Put(format!("big{}", nth % KEYS).into_bytes(), value);
+        world.submit_operation(client, Operation::by_leader(vec![put]), Origin::Load);
+        true
+    }
+}
+
+/// Bytes per second.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Rate(pub u64);
+
+impl Argument for Rate {
+    fn read(rest: &mut Words<'_>) -> Result<Self, String> {
+        Value::read(rest.next("a number of bytes per second")?).map(Rate)
+    }
+
+    fn write(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, " {}", self.0)
+    }
+
+    fn check(&self, _: &Scenario, _: bool) -> Result<(), String> {
+        check::require(self.0 > 0, || "a rate must be above zero".into())?;
+        check::rate(self.0)
+    }
+}
+
+impl Fault for Narrow {
+    fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
+        world.outcome.counters.count(Counter::Narrowed);
+        world.limit(occurrence.node(), self.what, self.to.0);
+        true
+    }
+
+    fn end(&self, world: &mut World, occurrence: Occurrence, _: bool) -> bool {
+        world.limit(occurrence.node(), self.what, 0);
+        true
+    }
+}
+
+impl World {
+    fn limit(&mut self, node: NodeId, what: Slow, rate: u64) {
+        let impairment = &mut self.processes[usize::from(node.0)].impairment;
+        let (limit, part) = match what {
+            Slow::Disk => (&mut impairment.throughput, "disk"),
+            Slow::Links => (&mut impairment.bandwidth, "network"),
+        };
+        *limit = rate;
+        self.see_capacity_change();
+        self.describe(node, || {
+            let (label, text) = match rate {
+                0 => ("wide again", format!("{part} has its usual capacity again")),
+                _ => ("narrow", format!("{part} moves only {rate} bytes per second")),
+            };
+            FaultText { label, story: format!("{node}'s {text}."), trace: text }
+        });
+    }
+}

@@ -1,0 +1,428 @@
+//! The oracles of overload: a cluster slows down, and never falls over.
+//!
+//! | oracle | holds if |
+//! | --- | --- |
+//! | `stability` | load alone causes no election, and ends no session or lease that its owner refreshes |
+//! | `goodput` | under steady overload, the writes that succeed use half of the bottleneck |
+//! | `resumption` | service is normal within [`RESUMES`] election timeouts plus twice the time of the backlog |
+//! | `amplification` | links and the log carry a small multiple of the bytes of distinct requests |
+//! | `memory` | no send buffer overflows, and under steady overload a leader queues a bounded time of work |
+//!
+//! They judge runs with a `load` in which no message is lost, late or repeated, and in which the only other lines
+//! narrow a resource, crash a member or change the members. After a crash the load is not alone any more, so
+//! `stability` and `goodput` end there. All times are in election timeouts, so that sizes and rates can be scaled.
+
+use super::{
+    Phase, World,
+    client::{Origin, Record},
+    faults::Writes,
+    resources::{bytes_in, message_bytes, tightest, time_for},
+};
+use crate::{
+    oracle::Oracle,
+    outcome::Counter,
+    scenario::{Action, Links, Operation, Order, Scenario, Target, Verb},
+};
+use ios_core::{
+    batch::{Batch, Command},
+    ids::{Digest, NodeId, NodeSet, Sequence, SessionId, View},
+    interface::{Note, StepDown},
+    message::PeerMessage,
+    time::{Span, Time},
+};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The cluster is sampled this many times in each election timeout.
+const SAMPLES: u64 = 4;
+/// Election timeouts in which a leader may find the rate of the bottleneck.
+const RAMP: u64 = 2;
+/// Election timeouts over which goodput is measured.
+const MEASURED: u64 = 8;
+/// Election timeouts in which service resumes if there is no backlog: enough for a few attempts at an election.
+const RESUMES: u64 = 10;
+/// Election timeouts of work that a leader may queue under steady overload.
+const QUEUED: u64 = 6;
+/// Smaller frames and requests are repeated freely, and are not counted.
+const LARGE: u64 = 1 << 10;
+/// A link may carry each request this many times: in a proposal, in a fetch, and in a snapshot.
+const COPIES: u64 = 3;
+
+/// What the oracles have seen of a run.
+#[derive(Debug, Default)]
+pub(super) struct Overload {
+    /// Whether the oracles apply to this scenario.
+    applies: bool,
+    next_sample: Time,
+    /// Whether a load has begun, and whether a member has stopped since.
+    is_loaded: bool,
+    has_crashed: bool,
+    /// The view that opened its window last, and when.
+    office: Option<(View, Time)>,
+    /// The latest load: its end, its rate and the size of its values.
+    load: (Time, u64, u64),
+    /// Bytes of the writes of loads that have begun, that have ended, and that were done.
+    begun: u64,
+    ended: u64,
+    done: u64,
+    stretch: Option<Stretch>,
+    backlog: Backlog,
+    /// When the latest probe began, while it has not ended.
+    probe: Option<Time>,
+    /// The requests that members have sent to each other, and their bytes.
+    requests: BTreeSet<(SessionId, Sequence)>,
+    distinct: u64,
+    /// The batches that were proposed, and the bytes of their large requests.
+    batches: BTreeSet<Digest>,
+    logged: u64,
+    /// Bytes of large frames on each link between members.
+    carried: BTreeMap<(NodeId, NodeId), u64>,
+    /// Bytes of large requests that clients have sent.
+    asked: u64,
+}
+
+/// A time of uninterrupted overload.
+#[derive(Debug)]
+struct Stretch {
+    /// The measurement begins here.
+    from: Time,
+    /// `Overload::done` at that time.
+    done: u64,
+    /// The bytes that the bottleneck could have moved since.
+    capacity: u64,
+    /// Bytes of snapshots that each disk has moved since.
+    snapshots: BTreeMap<NodeId, u64>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+enum Backlog {
+    #[default]
+    None,
+    /// A load or a fault goes on, or has just ended.
+    Grows,
+    /// Service must be normal at `until`.
+    Drains { since: Time, until: Time, bytes: u64 },
+}
+
+impl Overload {
+    pub(super) fn new(scenario: &Scenario) -> Self {
+        let is_reliable = |links: &Links| {
+            let sound =
+                Links { delay: links.delay, bandwidth: links.bandwidth, buffer: links.buffer, ..Links::default() };
+            *links == sound
+        };
+        let actions = || scenario.plan.iter().map(|line| &line.action);
+        let is_known = |action: &Action| {
+            matches!(action, Action::Load(_) | Action::Narrow(_) | Action::Crash(_) | Action::CrashAll(_))
+                || matches!(action, Action::Members(_) | Action::Client { .. })
+        };
+        let applies = actions().any(|action| matches!(action, Action::Load(_)))
+            && actions().all(is_known)
+            && is_reliable(&scenario.network)
+            && is_reliable(&scenario.client_network)
+            && (scenario.disk.slow, scenario.order) == (0, Order::Independent)
+            && scenario.overrides.is_empty()
+            && !scenario.disk.beyond
+            && has_room(scenario);
+        Self { applies, ..Self::default() }
+    }
+
+    /// A disk moves bytes of a snapshot.
+    pub(super) fn see_snapshot_bytes(&mut self, id: NodeId, bytes: u64) {
+        if let Some(stretch) = &mut self.stretch {
+            *stretch.snapshots.entry(id).or_default() += bytes;
+        }
+    }
+
+    /// Notes the requests of a batch that a member sends. Returns the bytes of the large ones.
+    fn see_requests(&mut self, batch: &Batch) -> u64 {
+        let mut large = 0;
+        for command in batch.commands() {
+            if let Command::Request { session, sequence, payload, .. } = command {
+                let bytes = payload.len() as u64;
+                // A small request takes several times its size in a batch or in a snapshot.
+                self.distinct += if self.requests.insert((session, sequence)) { bytes.max(256) } else { 0 };
+                large += if bytes >= LARGE { bytes } else { 0 };
+            }
+        }
+        large
+    }
+}
+
+/// Whether the settings leave the limits to the resources. With a tiny window, queue or log, or with clients that give
+/// up sooner than a queue moves, no protocol could fill a link.
+fn has_room(Scenario { cluster, .. }: &Scenario) -> bool {
+    let options = &cluster.options;
+    cluster.window >= 8
+        && options.queue_max >= 1024
+        && options.length.min(options.length_bytes) >= 1 << 19
+        && cluster.client_deadline.min(cluster.session_ttl) >= options.election_timeout.times(MEASURED)
+}
+
+impl World {
+    fn judges_overload(&self) -> bool {
+        self.overload.applies && self.phase == Phase::Safety
+    }
+
+    fn timeouts(&self, count: u64) -> Span {
+        self.scenario.cluster.options.election_timeout.times(count)
+    }
+
+    // ---- Observations.
+
+    /// A load begins.
+    pub(super) fn see_load(&mut self, Writes { writes, value, over }: Writes) {
+        let rate = (u128::from(writes) * u128::from(value) * 1_000_000_000).checked_div(over.0.into());
+        let end = self.overload.load.0.max(self.now() + over);
+        self.overload.load = (end, rate.unwrap_or(0) as u64, value.into());
+        self.overload.begun += u64::from(writes) * u64::from(value);
+        (self.overload.is_loaded, self.overload.backlog) = (true, Backlog::Grows);
+    }
+
+    /// A resource becomes narrow or wide.
+    pub(super) fn see_capacity_change(&mut self) {
+        (self.overload.stretch, self.overload.backlog) = (None, Backlog::Grows);
+    }
+
+    /// A member stops.
+    pub(super) fn see_stop(&mut self) {
+        self.overload.has_crashed = true;
+        self.see_capacity_change();
+    }
+
+    /// An operation of a load, or a probe, has ended.
+    pub(super) fn see_end(&mut self, place: usize, done: bool) {
+        let Record { origin, request, .. } = &self.records[place];
+        if *origin == Origin::Load {
+            self.overload.ended += request.len() as u64;
+            self.overload.done += if done { request.len() as u64 } else { 0 };
+        } else if *origin == Origin::Probe
+            && let Some(began) = self.overload.probe.take()
+            && let Backlog::Drains { since, .. } = self.overload.backlog
+            && done
+            && began >= since
+            && self.now().since(began) <= self.timeouts(1)
+            && self.overload.ended >= self.overload.begun
+        {
+            self.outcome.checks.count(Oracle::Resumption);
+            self.overload.backlog = Backlog::None;
+        }
+    }
+
+    // ---- Stability.
+
+    /// Whether nothing but load can have disturbed the cluster since it had a settled leader.
+    fn is_load_alone(&self) -> bool {
+        let Overload { is_loaded, has_crashed, office, .. } = &self.overload;
+        self.judges_overload() && *is_loaded && !has_crashed && office.is_some()
+    }
+
+    #[inline]
+    pub(super) fn judge_note(&mut self, id: NodeId, note: &Note) {
+        if !self.overload.applies {
+            return;
+        }
+        let view = match note {
+            Note::WindowOpened { view, .. } => return self.overload.office = Some((*view, self.now())),
+            Note::Candidate { view } | Note::SteppedDown { view, why: StepDown::NoQuorum | StepDown::DiskStalled } => {
+                view
+            }
+            _ => return,
+        };
+        // A new epoch begins with an election, and the rivals of an election may stand a little later.
+        let is_settled =
+            |(office, at): (View, Time)| office.epoch() == view.epoch() && at + self.timeouts(1) < self.now();
+        if self.overload.office.is_some_and(is_settled) {
+            self.judge_loss(|| format!("its leader ({id} reports \"{note}\")"));
+        }
+    }
+
+    /// The cluster loses something that load must not cost it.
+    pub(super) fn judge_loss(&mut self, what: impl FnOnce() -> String) {
+        if self.is_load_alone() {
+            self.report_violation(Oracle::Stability, format!("load alone costs the cluster {}", what()));
+        }
+    }
+
+    // ---- Amplification.
+
+    /// A member sends a message to another one.
+    #[inline]
+    pub(super) fn judge_traffic(&mut self, from: NodeId, to: NodeId, message: &PeerMessage) {
+        if !self.judges_overload() {
+            return;
+        }
+        let overload = &mut self.overload;
+        match message {
+            PeerMessage::Accept { batch, .. } | PeerMessage::Delegate { batch, .. }
+                if overload.batches.insert(batch.digest()) =>
+            {
+                overload.logged += overload.see_requests(batch);
+            }
+            PeerMessage::Forward { batch, .. } => drop(overload.see_requests(batch)),
+            _ => {}
+        }
+        let bytes = message_bytes(message);
+        if bytes < LARGE {
+            return;
+        }
+        self.outcome.checks.count(Oracle::Amplification);
+        let carried = overload.carried.entry((from, to)).or_default();
+        *carried += bytes;
+        let (carried, Overload { distinct, logged, has_crashed, .. }) = (*carried, &self.overload);
+        // A new leader may not know of a copy that its predecessor has proposed.
+        let text = if *logged > distinct * if *has_crashed { 2 } else { 1 } {
+            format!("the log takes {logged} bytes for {distinct} bytes of distinct requests")
+        } else if carried > COPIES * (distinct + 4 * LARGE) {
+            format!("{from} has sent {to} {carried} bytes for {distinct} bytes of distinct requests")
+        } else {
+            return;
+        };
+        self.report_violation(Oracle::Amplification, text);
+    }
+
+    /// A client sends a request of this size. It may try each member, and each of them again after a refusal.
+    pub(super) fn judge_request(&mut self, bytes: u64) {
+        if self.judges_overload() && bytes >= LARGE {
+            self.overload.asked += bytes;
+            let Overload { asked, begun, has_crashed, .. } = self.overload;
+            if !has_crashed && u64::from(self.scenario.workload.value) < LARGE / 8 && asked > 2 * COPIES * begun {
+                let text = format!("clients have sent {asked} bytes for {begun} bytes of distinct requests");
+                self.report_violation(Oracle::Amplification, text);
+            }
+        }
+    }
+
+    // ---- Memory.
+
+    /// A frame does not fit into the send buffer of a link.
+    pub(super) fn see_overflow(&mut self, (from, to): (u8, u8), held: u64, budget: u64) {
+        self.outcome.counters.count(Counter::MessagesOverflowed);
+        if self.judges_overload() && from.max(to) < self.scenario.cluster.nodes {
+            let text = format!("n{from} holds {held} bytes for n{to}; its send buffer takes {budget}");
+            self.report_violation(Oracle::Memory, text);
+        }
+    }
+
+    fn judge_queue(&mut self, leader: NodeId, rate: u64) {
+        let Some(node) = &self.processes[usize::from(leader.0)].node else { return };
+        self.outcome.checks.count(Oracle::Memory);
+        let value = self.overload.load.2;
+        // Each client may have small requests in the queue.
+        let held = node.report().queued.used.saturating_sub(2 * self.clients.len() as u64) * value;
+        let budget = bytes_in(self.timeouts(QUEUED), rate);
+        if held > budget {
+            let text = format!("{leader} queues {held} bytes under steady overload; its budget is {budget}");
+            self.report_violation(Oracle::Memory, text);
+        }
+    }
+
+    // ---- Goodput and resumption.
+
+    /// Samples the cluster, if it is time to.
+    #[inline]
+    pub(super) fn judge_overload(&mut self) {
+        if self.overload.is_loaded && self.now() >= self.overload.next_sample && self.judges_overload() {
+            let interval = Span(self.timeouts(1).0 / SAMPLES);
+            self.overload.next_sample = self.overload.next_sample.max(self.now() - interval) + interval;
+            self.outcome.checks.count(Oracle::Stability);
+            self.judge_goodput(interval);
+            self.judge_resumption();
+        }
+    }
+
+    /// The rate at which the fastest phase 2 quorum takes the writes of a leader; zero if nothing limits it.
+    fn bottleneck(&self, leader: NodeId) -> u64 {
+        let processor = self.scenario.processor.throughput;
+        let rate_of = |id: NodeId| {
+            let link = if id == leader { 0 } else { self.bandwidth((leader.0, id.0)) };
+            tightest([link, self.throughput(id), self.throughput(leader), processor, u64::MAX])
+        };
+        let Some(node) = &self.processes[usize::from(leader.0)].node else { return 0 };
+        let members = || node.configuration().members().iter().copied();
+        let has_quorum = |rate: &u64| {
+            let fast: NodeSet = members().filter(|id| rate_of(*id) >= *rate).collect();
+            node.configuration().quorums().has_phase2_quorum(fast)
+        };
+        members().map(rate_of).filter(has_quorum).max().filter(|rate| *rate < u64::MAX).unwrap_or(0)
+    }
+
+    fn judge_goodput(&mut self, interval: Span) {
+        let (now, (end, offered, value), done) = (self.now(), self.overload.load, self.overload.done);
+        let leader = self.resolve(Target::Leader, None).filter(|_| self.is_load_alone() && now < end);
+        let limited = leader.map(|leader| (leader, self.bottleneck(leader)));
+        let Some((leader, rate)) = limited.filter(|(_, rate)| (1..=offered).contains(rate)) else {
+            return self.overload.stretch = None;
+        };
+        let (ramp, measured, disk) = (self.timeouts(RAMP), self.timeouts(MEASURED), self.throughput(leader));
+        let new = |from| Stretch { from, done, capacity: 0, snapshots: BTreeMap::new() };
+        let stretch = self.overload.stretch.get_or_insert_with(|| new(now + ramp));
+        if now <= stretch.from {
+            return *stretch = new(stretch.from);
+        }
+        stretch.capacity += bytes_in(interval, rate);
+        if now < stretch.from + measured {
+            return;
+        }
+        // Snapshots take their share of a disk.
+        let snapshots = stretch.snapshots.values().max().copied().unwrap_or(0);
+        let left = if disk == 0 { u64::MAX } else { bytes_in(measured, disk).saturating_sub(snapshots) };
+        let (capacity, moved) = (stretch.capacity.min(left), done - stretch.done);
+        *stretch = new(now);
+        self.outcome.checks.count(Oracle::Goodput);
+        if 2 * (moved + value) < capacity {
+            let text =
+                format!("writes of {moved} bytes succeeded in {measured} of overload; there was room for {capacity}");
+            return self.report_violation(Oracle::Goodput, text);
+        }
+        self.judge_queue(leader, rate);
+    }
+
+    fn judge_resumption(&mut self) {
+        let now = self.now();
+        let is_narrow = self.processes.iter().any(|it| it.impairment.bandwidth + it.impairment.throughput > 0);
+        let running: NodeSet = self.processes.iter().filter(|it| it.runs()).map(|it| it.id).collect();
+        let quorums = self.latest_configuration().quorums();
+        let can_serve = quorums.has_phase1_quorum(running) && quorums.has_phase2_quorum(running);
+        match self.overload.backlog {
+            Backlog::Grows if now >= self.overload.load.0 && !is_narrow && can_serve => {
+                let (bytes, takes) = self.backlog();
+                let until = now + self.timeouts(RESUMES) + takes.times(2);
+                self.overload.backlog = Backlog::Drains { since: now, until, bytes };
+            }
+            Backlog::Drains { since, until, bytes } if now > until => {
+                let waited = now.since(since);
+                let text = format!("service is not normal {waited} after a backlog of {bytes} bytes stopped growing");
+                self.report_violation(Oracle::Resumption, text);
+            }
+            Backlog::Drains { .. } if self.overload.probe.is_none() => {
+                self.overload.probe = Some(now);
+                let put = Verb::Put(b"probe".to_vec(), now.to_string().into_bytes());
+                self.submit_operation(0, Operation::by_leader(vec![put]), Origin::Probe);
+            }
+            Backlog::None | Backlog::Grows | Backlog::Drains { .. } => {}
+        }
+    }
+
+    /// The bytes that are left to move, and their time at the bottleneck. Writes that outlast their deadline are no
+    /// work. After a crash the quorum may need a member that lacks everything, as entries or as a snapshot.
+    fn backlog(&self) -> (u64, Span) {
+        let (rate, deadline) = (self.usual_rate(), self.scenario.cluster.client_deadline);
+        let Overload { begun, ended, done, has_crashed, .. } = self.overload;
+        let (waiting, lacking) = (begun.saturating_sub(ended), if has_crashed { done } else { 0 });
+        (waiting + lacking, time_for(waiting, rate).min(deadline) + time_for(lacking, rate))
+    }
+
+    /// Whether bytes may be queued somewhere, so that the bounds of the availability oracle do not hold.
+    pub(super) fn has_backlog(&self) -> bool {
+        self.usual_rate() > 0 && self.overload.is_loaded && self.overload.backlog != Backlog::None
+    }
+
+    /// The tightest limit of the members without faults.
+    fn usual_rate(&self) -> u64 {
+        let Scenario { network, disk, processor, .. } = &self.scenario;
+        tightest([network.bandwidth, disk.throughput, processor.throughput])
+    }
+}
+
+#[cfg(test)]
+mod tests;

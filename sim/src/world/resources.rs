@@ -1,0 +1,223 @@
+//! Finite resources: the bandwidth of links, the throughput of disks, and the time of processors.
+//!
+//! Each direction of a link is a stream behind a send buffer. Frames leave it one after the other, and only then meet
+//! the delays and faults of [`super::network`]. All files of a disk share its throughput. A processor reads the
+//! messages of one sender in order, and gives each sender an equal share of its time, as an event loop does.
+//!
+//! A rate is in bytes per second, and zero means no limit. A scenario without limits never enters this code.
+
+use super::{World, event_queue::Class, item::Item};
+use crate::scenario::{Action, Scenario};
+use ios_core::{
+    ids::{NodeId, OpId},
+    interface::{DiskAction, FileId},
+    message::{ClientRequest, ClientResponse, PeerMessage},
+    time::{Span, Time},
+};
+use std::collections::BTreeMap;
+
+const SECOND: u128 = 1_000_000_000;
+/// The size of a frame without its payloads.
+const FRAME: u64 = 40;
+
+/// The time that `bytes` take at a rate.
+pub(super) fn time_for(bytes: u64, rate: u64) -> Span {
+    Span((u128::from(bytes) * SECOND).checked_div(rate.into()).unwrap_or(0) as u64)
+}
+
+/// The bytes that pass in a time.
+pub(super) fn bytes_in(time: Span, rate: u64) -> u64 {
+    (u128::from(time.0) * u128::from(rate) / SECOND) as u64
+}
+
+/// The tightest of some limits.
+pub(super) fn tightest(rates: impl IntoIterator<Item = u64>) -> u64 {
+    rates.into_iter().filter(|rate| *rate > 0).min().unwrap_or(0)
+}
+
+/// The use of all links, disks and processors.
+#[derive(Debug, Default)]
+pub(super) struct Resources {
+    /// Whether anything is limited at any time of the run.
+    pub are_finite: bool,
+    ends: usize,
+    /// For each link: when its send buffer is empty.
+    links: Vec<Time>,
+    /// For each member: when its disk has moved all bytes so far.
+    disks: Vec<Time>,
+    processors: Vec<Inbox>,
+}
+
+/// The messages that wait for a processor, by self-clocked fair queueing (Golestani 1994).
+#[derive(Debug, Default)]
+struct Inbox {
+    /// By the processor time that their sender has had when they are done, and then in order of arrival.
+    waiting: BTreeMap<(Span, u64), (Span, Item)>,
+    arrivals: u64,
+    /// For each sender: the key of its latest message.
+    shares: BTreeMap<u8, Span>,
+    /// The message in progress, and its key.
+    current: Option<(Span, Item)>,
+}
+
+impl Resources {
+    pub(super) fn new(scenario: &Scenario) -> Self {
+        let Scenario { cluster, network, client_network, disk, processor, plan, .. } = scenario;
+        let is_limited = tightest([network.bandwidth, client_network.bandwidth, disk.throughput]) > 0
+            || processor.is_finite()
+            || plan.iter().any(|line| matches!(line.action, Action::Narrow(_)));
+        if !is_limited {
+            return Self::default();
+        }
+        let (nodes, ends) = (usize::from(cluster.nodes), usize::from(cluster.nodes + cluster.clients));
+        Self {
+            are_finite: true,
+            ends,
+            links: vec![Time::ZERO; ends * ends],
+            disks: vec![Time::ZERO; nodes],
+            processors: (0..nodes).map(|_| Inbox::default()).collect(),
+        }
+    }
+}
+
+impl World {
+    /// The present bandwidth of a link.
+    pub(super) fn bandwidth(&self, (from, to): (u8, u8)) -> u64 {
+        let narrow = |end: u8| self.processes.get(usize::from(end)).map(|process| process.impairment.bandwidth);
+        match (narrow(from), narrow(to)) {
+            (Some(from), Some(to)) => tightest([self.scenario.network.bandwidth, from, to]),
+            _ => self.scenario.client_network.bandwidth,
+        }
+    }
+
+    /// The present throughput of a disk.
+    pub(super) fn throughput(&self, id: NodeId) -> u64 {
+        tightest([self.scenario.disk.throughput, self.processes[usize::from(id.0)].impairment.throughput])
+    }
+
+    /// Puts bytes into the send buffer of a link. Returns when the last of them leaves, or `None` if they do not fit.
+    pub(super) fn depart(&mut self, link: (u8, u8), bytes: u64) -> Option<Time> {
+        let (now, rate) = (self.now(), self.bandwidth(link));
+        let nodes = self.scenario.cluster.nodes;
+        let family = if link.0.max(link.1) < nodes { &self.scenario.network } else { &self.scenario.client_network };
+        let empty = &mut self.resources.links[usize::from(link.0) * self.resources.ends + usize::from(link.1)];
+        let (held, budget) = (bytes_in(empty.since(now), rate), family.buffer);
+        if held > budget {
+            self.see_overflow(link, held, budget);
+            return None;
+        }
+        *empty = now.max(*empty) + time_for(bytes, rate);
+        Some(*empty)
+    }
+
+    /// Like [`World::depart`] in any run. The size is computed only if it matters.
+    #[inline]
+    pub(super) fn departure(&mut self, link: (u8, u8), bytes: impl FnOnce() -> u64) -> Option<Time> {
+        if self.resources.are_finite { self.depart(link, bytes()) } else { Some(self.now()) }
+    }
+
+    /// Schedules the end of a disk operation that begins now: its bytes pass, and then its latency.
+    pub(super) fn run_on_disk(&mut self, id: NodeId, op: OpId, latency: Span) {
+        let (mut passed, place) = (self.now(), usize::from(id.0));
+        if self.resources.are_finite {
+            let action = self.processes[place].disk.under_way().find(|(other, _)| *other == op);
+            let action = action.expect("it was submitted").1;
+            let (bytes, is_snapshot) = (disk_bytes(action), matches!(action.file(), FileId::Snapshot(_)));
+            if bytes > 0 {
+                passed = passed.max(self.resources.disks[place]) + time_for(bytes, self.throughput(id));
+                self.resources.disks[place] = passed;
+            }
+            if is_snapshot {
+                self.overload.see_snapshot_bytes(id, bytes);
+            }
+        }
+        let node = (id, self.processes[place].life);
+        self.queue.put(passed + latency, Class::Ready, Item::DiskDone { node, op });
+    }
+
+    /// Passes a message to a member as soon as its processor has had the time for it.
+    #[inline]
+    pub(super) fn read(&mut self, from: u8, to: NodeId, item: Item) {
+        if !self.scenario.processor.is_finite() || !self.processes[usize::from(to.0)].runs() {
+            return self.hand_in(to, item);
+        }
+        let bytes = match &item {
+            Item::Deliver { message, .. } => message_bytes(message),
+            Item::Request { request, .. } => request_bytes(request),
+            _ => 0,
+        };
+        let cost = self.scenario.processor.message + time_for(bytes, self.scenario.processor.throughput);
+        let inbox = &mut self.resources.processors[usize::from(to.0)];
+        let clock = inbox.current.as_ref().map_or(Span::ZERO, |(key, _)| *key);
+        let share = inbox.shares.entry(from).or_insert(clock);
+        *share = clock.max(*share) + cost;
+        inbox.arrivals += 1;
+        inbox.waiting.insert((*share, inbox.arrivals), (cost, item));
+        if inbox.current.is_none() {
+            self.read_next(to);
+        }
+    }
+
+    fn read_next(&mut self, id: NodeId) {
+        let inbox = &mut self.resources.processors[usize::from(id.0)];
+        let Some(((key, _), (cost, item))) = inbox.waiting.pop_first() else { return inbox.shares.clear() };
+        inbox.current = Some((key, item));
+        self.later(Some(cost), Item::Processed { node: (id, self.processes[usize::from(id.0)].life) });
+    }
+
+    /// A processor is done with a message.
+    pub(super) fn processed(&mut self, id: NodeId) {
+        let (_, item) = self.resources.processors[usize::from(id.0)].current.take().expect("it was scheduled");
+        self.read_next(id);
+        self.hand_in(id, item);
+    }
+
+    /// A member's process has ended, and with it the work that waited for it.
+    pub(super) fn free_resources(&mut self, id: NodeId) {
+        if self.resources.are_finite {
+            self.resources.processors[usize::from(id.0)] = Inbox::default();
+            self.resources.disks[usize::from(id.0)] = Time::ZERO;
+        }
+    }
+}
+
+/// Rates are scaled down, and the blocks of headers and identities are not. So those cost only their latency.
+fn disk_bytes(action: &DiskAction) -> u64 {
+    match action {
+        DiskAction::Write { file: FileId::Identity, .. } => 0,
+        DiskAction::Write { writes, .. } => writes.iter().map(|(_, bytes)| bytes.len() as u64).sum(),
+        DiskAction::Read { length, .. } => *length,
+        DiskAction::Create { .. } | DiskAction::Reuse { .. } | DiskAction::Remove { .. } => 0,
+    }
+}
+
+/// About the size of a message's frame.
+pub(super) fn message_bytes(message: &PeerMessage) -> u64 {
+    let payloads = match message {
+        PeerMessage::Accept { batch, .. }
+        | PeerMessage::Delegate { batch, .. }
+        | PeerMessage::Forward { batch, .. } => batch.bytes().len(),
+        PeerMessage::Entries { entries, .. } => entries.iter().map(|(_, batch)| batch.bytes().len()).sum(),
+        PeerMessage::Promise(promise) => {
+            promise.entries.iter().filter_map(|entry| Some(entry.accepted.as_ref()?.1.bytes().len())).sum()
+        }
+        PeerMessage::SnapshotChunk { data, .. } => data.len(),
+        _ => 0,
+    };
+    FRAME + payloads as u64
+}
+
+pub(super) fn request_bytes(request: &ClientRequest) -> u64 {
+    FRAME + if let ClientRequest::Write { payload, .. } = request { payload.len() as u64 } else { 0 }
+}
+
+pub(super) fn response_bytes(response: &ClientResponse) -> u64 {
+    let payload = match response {
+        ClientResponse::Written { payload, .. }
+        | ClientResponse::Read { payload, .. }
+        | ClientResponse::Events { payload, .. }
+        | ClientResponse::SnapshotBlock { payload, .. } => payload.len(),
+        _ => 0,
+    };
+    FRAME + payload as u64
+}
