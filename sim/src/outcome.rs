@@ -202,6 +202,8 @@ counters! {
     Fetches: Protocol = "fetches",
     /// Proposals sent again.
     Retransmissions: Protocol = "retransmissions",
+    /// Commands refused for overload, at their arrival or in the queue.
+    Shed: Protocol = "shed",
     /// Transfers of leadership.
     Transfers: Protocol = "transfers",
     /// Messages with client commands that leaders took from participants.

@@ -1,6 +1,6 @@
 //! Finite resources, and load that exceeds them.
 //!
-//! Sizes are scaled down, so that these seeds cost about as much as others: the bottleneck moves 32 to 128 KiB in an
+//! Sizes are scaled down, so that these seeds cost about as much as others: the bottleneck moves 48 to 128 KiB in an
 //! election timeout, and one value takes up to half of that.
 
 use super::{
@@ -17,7 +17,7 @@ use crate::{
 };
 use ios_core::{
     ids::NodeId,
-    options::Options,
+    options::{Options, Participant},
     quorum::QuorumSpec,
     time::{Span, Time},
 };
@@ -33,7 +33,7 @@ struct Scale {
 
 impl Scale {
     fn draw(draw: &mut Draw, timeout: Span) -> Self {
-        let capacity = draw.log(32 << 10, 128 << 10);
+        let capacity = draw.log(48 << 10, 128 << 10);
         Self { timeout, capacity, value: two_digits(draw.log(capacity / 16, capacity / 2)) }
     }
 
@@ -58,7 +58,7 @@ fn at(time: Span, action: Action) -> Line {
 pub(super) fn overloaded(draw: &mut Draw, seed: u64) -> Scenario {
     let cluster = roomy_cluster(draw, seed);
     let timeout = cluster.options.election_timeout;
-    let scale = Scale::draw(draw, timeout);
+    let mut scale = Scale::draw(draw, timeout);
     let delay = Span(draw.log_time(50_000, timeout.0 / 100));
     let network = Links { delay: (delay, delay.times(2)), ..Links::default() };
     let mut scenario = Scenario {
@@ -75,6 +75,11 @@ pub(super) fn overloaded(draw: &mut Draw, seed: u64) -> Scenario {
         (scenario.workload.lockers, scenario.workload.lease) = (1, timeout.times(draw.range(8, 12)));
     }
     resources(draw, scale, &mut scenario);
+    if scenario.cluster.options.participant == Participant::Forward {
+        // A leader has only one larger value in flight. Its link then idles while the acceptance waits behind
+        // forwarded writes, and goodput falls to a third.
+        scale.value = scale.value.min(two_digits(scale.capacity / 3));
+    }
     let begin = timeout.times(draw.range(5, 6));
     let (load, lasts) = if draw.coin() {
         let timeouts = draw.log(2, 8);
@@ -117,7 +122,7 @@ fn roomy_cluster(draw: &mut Draw, seed: u64) -> Cluster {
     (options.explicit_commit, options.thrifty, options.participant) = (explicit_commit, thrifty, participant);
     options.delegate = if draw.coin() { delegate } else { options.delegate };
     options.max_batch_bytes = draw.log(4 << 10, 64 << 10) as usize;
-    options.snapshot_block = draw.log(4 << 10, 16 << 10) as u32;
+    options.snapshot_block = draw.log(4 << 10, 8 << 10) as u32;
     options.journal.segment_bytes = 256 << 10;
     if draw.one_in(3) {
         options.snapshot_growth = draw.log(64 << 10, 256 << 10);

@@ -47,6 +47,10 @@ impl Ghost {
                 self.owns(node, *view, "prepares")?;
                 self.vouch(node, *view, "Prepare")
             }
+            PeerMessage::BatchesAsk { view, .. } => {
+                self.owns(node, *view, "fetches batches for")?;
+                self.vouch(node, *view, "BatchesAsk")
+            }
             PeerMessage::Promise(promise) => self.promise(node, promise),
             PeerMessage::Accept { view, index, batch, commit_index, coordinator } => {
                 if *coordinator != node {
@@ -58,6 +62,7 @@ impl Ghost {
             }
             PeerMessage::AcceptDigest(accept) => {
                 self.check_commit_index(node, "AcceptDigest", accept.commit_index)?;
+                self.checks.count(Oracle::Proposal);
                 self.log.see_proposal(accept.view, accept.index, accept.digest)?;
                 if accept.view.node == node { self.vouch(node, accept.view, "AcceptDigest") } else { Ok(()) }
             }
@@ -108,7 +113,6 @@ impl Ghost {
             | PeerMessage::SnapshotAsk { .. }
             | PeerMessage::SnapshotAck { .. }
             | PeerMessage::Missing { .. }
-            | PeerMessage::BatchesAsk { .. }
             | PeerMessage::Batches { .. }
             | PeerMessage::Probe(_)
             | PeerMessage::ProbeAck(_)

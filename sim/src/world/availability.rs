@@ -14,7 +14,8 @@
 //! | a leader outside the core answers every request, or is replaced and refuses it | the sum of both |
 //!
 //! And at all times a member that does not lead answers or refuses every request within [`World::answer_bound`],
-//! whatever happens to the others. Only a leader may wait for them.
+//! whatever happens to the others. Only a leader may wait for them. A command may also wait behind bulk data
+//! that moves, for a bounded time.
 //!
 //! For requests that need a leader, the rules about answers do not apply to a cluster that commits a single one at a
 //! time, because clients that repeat their requests can overload it for any length of time.
@@ -35,6 +36,9 @@ use ios_core::{
 const IN_TIME: u64 = 8;
 /// A leader repeats at most this many proposals in a retry interval of two heartbeats: `RESEND_MAX` of the core.
 const REPEATED: u64 = 16;
+/// For how many election timeouts a forwarded command waits behind bulk data, first for its index and then for its
+/// execution: twice `GRACE` of the core.
+const BEHIND_BULK: u64 = 32;
 /// The cluster is judged this many times in each election timeout.
 const JUDGED: u64 = 4;
 
@@ -60,6 +64,8 @@ struct Service {
     followed: Time,
     /// When it was last seen to lead.
     led: Time,
+    /// When bulk data last moved to it or from it.
+    transferred: Time,
     /// Requests without an answer.
     waiting: Vec<Waiting>,
     /// Whether it has served a request since the cluster was last judged.
@@ -135,12 +141,20 @@ impl Availability {
 
     /// The member receives a request.
     pub(super) fn asked(&mut self, id: NodeId, connection: ConnectionId, request: &ClientRequest, now: Time) {
-        // A watch is answered when its keys change.
-        if !matches!(request, ClientRequest::Watch { .. } | ClientRequest::WatchCredit { .. }) {
+        // A watch is answered when its keys change. An inquiry has the key of the request that it asks about.
+        if !matches!(
+            request,
+            ClientRequest::Watch { .. } | ClientRequest::WatchCredit { .. } | ClientRequest::Inquire { .. }
+        ) {
             let (key, kind) = (request.key(), Kind::of(request));
             let waiting = Waiting { connection, key, kind, since: now, ahead: self.queue_length() };
             self.members[usize::from(id.0)].waiting.push(waiting);
         }
+    }
+
+    /// The member sees bulk data move.
+    pub(super) fn transferred(&mut self, id: NodeId, now: Time) {
+        self.members[usize::from(id.0)].transferred = now;
     }
 
     /// The member learns that the connection is closed.
@@ -331,6 +345,8 @@ impl World {
         let later = soon + self.election_bound();
         let core = self.undisturbed_core(now - soon);
         self.mark_service(core, now - soon);
+        let cluster = &self.scenario.cluster;
+        let behind_bulk = cluster.client_deadline + cluster.options.election_timeout.times(BEHIND_BULK);
         let is_overloaded = self.commits_one_by_one();
         let is_replaced = !self.undisturbed_core(now - later).is_empty();
         for place in 0..self.processes.len() {
@@ -341,9 +357,13 @@ impl World {
                 service.led = now;
             }
             let judged = service.waiting.iter().filter(|it| !is_overloaded || it.kind.is_none());
-            let Some(oldest) = judged.min_by_key(|it| it.since) else { continue };
-            let waits_for = |bound| now.since(oldest.since) > bound;
-            let text = if now.since(oldest.since.max(service.led)) > soon {
+            let since = |it: &Waiting| match it.kind {
+                Some(Kind::Command) => service.transferred.clamp(it.since, it.since + behind_bulk),
+                _ => it.since,
+            };
+            let Some(oldest) = judged.min_by_key(|it| since(it)) else { continue };
+            let waits_for = |bound| now.since(since(oldest)) > bound;
+            let text = if now.since(since(oldest).max(service.led)) > soon {
                 format!("{id} does not lead, but has not answered a request for {soon}: {oldest:?}")
             } else if core.contains(id) && waits_for(soon) {
                 format!("nothing disturbed {core}, but {id} has not answered a request for {soon}: {oldest:?}")
@@ -396,8 +416,13 @@ impl World {
         let (leader, _) = self.availability.office;
         let service = &mut self.availability.members[usize::from(id.0)];
         let is_answered = |it: &Waiting| (it.connection, it.key) == (connection, response.key());
-        let Some(place) = service.waiting.iter().position(is_answered) else { return };
+        let is_final = !matches!(response, ClientResponse::Progress { .. });
+        let Some(place) = service.waiting.iter().position(is_answered).filter(|_| is_final) else { return };
         let Some(kind) = service.waiting.remove(place).kind else { return };
+        if let RequestKey::Write(..) = response.key() {
+            // One answer serves all attempts of a write on a connection.
+            service.waiting.retain(|it| !is_answered(it));
+        }
         let refusals = &mut service.refusals[kind as usize];
         match response {
             ClientResponse::Refused { refusal: Refusal::NotLeader { leader: Some(other) }, .. }

@@ -23,6 +23,7 @@ use crate::{
     scenario::{EventKind, MessageKind, Override, SyncFate, event::Subject},
 };
 use ios_core::{
+    batch::LARGE,
     ids::{ConnectionId, NodeId, OpId},
     interface::{CloseReason, DiskAction, DiskError, DiskResult, Fault, Input, Note, Output, ReadDisk, Timer},
     journal::ROOM_PAUSE,
@@ -54,6 +55,7 @@ impl World {
                 self.network.arrived(from.0, to.0);
                 self.read(from.0, to, item);
             }
+            Item::Signal(signal) => self.take_signal(signal),
             Item::Processed { node } => self.processed(node.0),
             Item::Link { node, .. } => self.hand_in(node.0, item),
             Item::Turn { node } | Item::Timer { node } => {
@@ -143,7 +145,12 @@ impl World {
             return self.link(node.0, peer, up);
         }
         let received = match &item {
-            Item::Deliver { from, message, .. } => Some((Subject::of(message), Some(*from))),
+            Item::Deliver { from, message, .. } => {
+                if self.resources.are_finite && message_bytes(message) >= LARGE as u64 {
+                    self.availability.transferred(to, self.queue.now());
+                }
+                Some((Subject::of(message), Some(*from)))
+            }
             Item::Request { connection, request, .. } => {
                 let connection = *connection;
                 self.outcome.marks.saw(request);
@@ -184,6 +191,7 @@ impl World {
             return;
         }
         *known = up.then_some(life);
+        self.reset_lane(node, peer);
         if self.listener.is_some() {
             self.trace(TraceEvent::Link { node, peer, up });
         }
@@ -331,7 +339,22 @@ impl World {
 
     fn transmit(&mut self, from: NodeId, to: NodeId, key: MessageKey, message: PeerMessage) {
         self.judge_traffic(from, to, &message);
+        if self.resources.are_finite && message.is_bulk() {
+            return self.send_bulk(from, to, key, message);
+        }
         let leaves = self.departure((from.0, to.0), || message_bytes(&message));
+        self.travel(leaves, (from, to), key, message);
+    }
+
+    /// Schedules the arrivals of a message that leaves its send buffer at the given time.
+    #[inline]
+    pub(super) fn travel(
+        &mut self,
+        leaves: Option<Time>,
+        (from, to): (NodeId, NodeId),
+        key: MessageKey,
+        message: PeerMessage,
+    ) {
         let arrivals = self.launch(leaves, (from.0, to.0), key);
         self.see_delay(from, to, arrivals);
         let subject = key.subject;

@@ -1,7 +1,7 @@
 //! Items of the event queue: everything that is scheduled to happen, unless it is cancelled or its target has
 //! restarted.
 
-use super::{claims::ClaimStep, faults::Occurrence, trace_event::MessageId, watches::WatchStep};
+use super::{bulk_lane::Signal, claims::ClaimStep, faults::Occurrence, trace_event::MessageId, watches::WatchStep};
 use crate::choice::mix;
 use crate::scenario::event::Subject;
 use ios_core::{
@@ -24,6 +24,8 @@ pub enum Item {
         message_id: MessageId,
         message: PeerMessage,
     },
+    /// A piece of bulk data arrives at a member, or its echo.
+    Signal(Signal),
     Request {
         connection: ConnectionId,
         message_id: MessageId,
@@ -201,6 +203,7 @@ impl Item {
             Item::Claim { client, .. } => (22, u64::from(client.0), u64::from(client.1)),
             Item::Transfer { client } => (23, u64::from(client.0), u64::from(client.1)),
             Item::Backup { node, .. } => (24, u64::from(node.0), 0),
+            Item::Signal(signal) => (26, u64::from(signal.lane.0.0), u64::from(signal.lane.1.0)),
             Item::Processed { node } => (25, u64::from(node.0.0), 0),
             Item::Fresh { client } => (17, u64::from(*client), 0),
             Item::Line { line, it } => (15, *line as u64, it.map_or(0, |node| u64::from(node.0) + 1)),

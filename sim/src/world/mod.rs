@@ -16,6 +16,7 @@
 //! | [`event_queue`], [`item`] | the event queue |
 //! | [`network`], [`disk`], [`clock`] | the three things a node relies on, each as faulty as its contract permits |
 //! | `resources`, `overload` | finite bandwidth, throughput and processor time, and what load must not cause |
+//! | `bulk_lane` | batches on their way through a finite link, behind control messages |
 //! | `extents` | the contents of a file on a simulated disk |
 //! | [`process`], `driver` | members, and the loop around one step of a node |
 //! | [`client`], `client_driver` | clients, and the loop around one step of a client |
@@ -39,6 +40,7 @@ mod abstraction;
 mod availability;
 mod backups;
 mod bit_rot;
+mod bulk_lane;
 mod claims;
 pub mod client;
 mod client_driver;

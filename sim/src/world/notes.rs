@@ -60,10 +60,10 @@ fn counter_of(note: &Note) -> Option<Counter> {
         | Note::SnapshotBegun { .. }
         | Note::Suggested { .. }
         | Note::Slow { .. }
-        | Note::Shed
         | Note::StateDiffers { .. } => {
             return None;
         }
+        Note::Shed => Counter::Shed,
         Note::Whole => Counter::LossesRepaired,
         Note::DiskFull { .. } => Counter::FilesWithoutRoom,
         Note::RefusedLink { .. } => Counter::LinksRefused,

@@ -40,10 +40,11 @@ const RAMP: u64 = 2;
 const MEASURED: u64 = 8;
 /// Election timeouts in which service resumes if there is no backlog: enough for a few attempts at an election.
 const RESUMES: u64 = 10;
-/// Election timeouts of work that a leader may queue under steady overload.
-const QUEUED: u64 = 6;
+/// Election timeouts of work that a leader may queue under steady overload: `DELAY_MAX` of the core, at a rate that
+/// it may overestimate by a factor of two, because it measures whole batches and may have only two in flight.
+const QUEUED: u64 = 8;
 /// Smaller frames and requests are repeated freely, and are not counted.
-const LARGE: u64 = 1 << 10;
+const LARGE: u64 = ios_core::batch::LARGE as u64;
 /// A link may carry each request this many times: in a proposal, in a fetch, and in a snapshot.
 const COPIES: u64 = 3;
 
@@ -58,6 +59,8 @@ pub(super) struct Overload {
     has_crashed: bool,
     /// The view that opened its window last, and when.
     office: Option<(View, Time)>,
+    /// When a resource last became narrow or wide.
+    changed: Option<Time>,
     /// The latest load: its end, its rate and the size of its values.
     load: (Time, u64, u64),
     /// Bytes of the writes of loads that have begun, that have ended, and that were done.
@@ -181,9 +184,10 @@ impl World {
     /// A resource becomes narrow or wide.
     pub(super) fn see_capacity_change(&mut self) {
         (self.overload.stretch, self.overload.backlog) = (None, Backlog::Grows);
+        self.overload.changed = Some(self.now());
     }
 
-    /// A member stops.
+    /// A member stops, or gives up its office because of a fault.
     pub(super) fn see_stop(&mut self) {
         self.overload.has_crashed = true;
         self.see_capacity_change();
@@ -222,7 +226,17 @@ impl World {
             return;
         }
         let view = match note {
-            Note::WindowOpened { view, .. } => return self.overload.office = Some((*view, self.now())),
+            // A new leader has to find the rate again.
+            Note::WindowOpened { view, .. } => {
+                return (self.overload.office, self.overload.stretch) = (Some((*view, self.now())), None);
+            }
+            // A leader whose disk alone is narrow makes way for a member with a faster one.
+            Note::SteppedDown { why: StepDown::DiskStalled, .. }
+                if self.processes[usize::from(id.0)].impairment.throughput > 0
+                    || self.overload.changed.is_some_and(|at| self.now() < at + self.timeouts(RAMP)) =>
+            {
+                return self.see_stop();
+            }
             Note::Candidate { view } | Note::SteppedDown { view, why: StepDown::NoQuorum | StepDown::DiskStalled } => {
                 view
             }
@@ -306,10 +320,7 @@ impl World {
     fn judge_queue(&mut self, leader: NodeId, rate: u64) {
         let Some(node) = &self.processes[usize::from(leader.0)].node else { return };
         self.outcome.checks.count(Oracle::Memory);
-        let value = self.overload.load.2;
-        // Each client may have small requests in the queue.
-        let held = node.report().queued.used.saturating_sub(2 * self.clients.len() as u64) * value;
-        let budget = bytes_in(self.timeouts(QUEUED), rate);
+        let (held, budget) = (node.queued_bytes() as u64, bytes_in(self.timeouts(QUEUED), rate) + self.overload.load.2);
         if held > budget {
             let text = format!("{leader} queues {held} bytes under steady overload; its budget is {budget}");
             self.report_violation(Oracle::Memory, text);
@@ -374,7 +385,8 @@ impl World {
                 format!("writes of {moved} bytes succeeded in {measured} of overload; there was room for {capacity}");
             return self.report_violation(Oracle::Goodput, text);
         }
-        self.judge_queue(leader, rate);
+        // With delegates, a leader uses several links.
+        self.judge_queue(leader, rate.max(moved * 1_000_000_000 / measured.0));
     }
 
     fn judge_resumption(&mut self) {

@@ -6,7 +6,7 @@
 //!
 //! A rate is in bytes per second, and zero means no limit. A scenario without limits never enters this code.
 
-use super::{World, event_queue::Class, item::Item};
+use super::{World, bulk_lane::Lane, event_queue::Class, item::Item};
 use crate::scenario::{Action, Scenario};
 use ios_core::{
     ids::{NodeId, OpId},
@@ -46,6 +46,8 @@ pub(super) struct Resources {
     /// For each member: when its disk has moved all bytes so far.
     disks: Vec<Time>,
     processors: Vec<Inbox>,
+    /// For each ordered pair of members.
+    pub lanes: Vec<Lane>,
 }
 
 /// The messages that wait for a processor, by self-clocked fair queueing (Golestani 1994).
@@ -76,6 +78,7 @@ impl Resources {
             links: vec![Time::ZERO; ends * ends],
             disks: vec![Time::ZERO; nodes],
             processors: (0..nodes).map(|_| Inbox::default()).collect(),
+            lanes: (0..nodes * nodes).map(|_| Lane::new(&cluster.options)).collect(),
         }
     }
 }
@@ -100,14 +103,21 @@ impl World {
         let (now, rate) = (self.now(), self.bandwidth(link));
         let nodes = self.scenario.cluster.nodes;
         let family = if link.0.max(link.1) < nodes { &self.scenario.network } else { &self.scenario.client_network };
-        let empty = &mut self.resources.links[usize::from(link.0) * self.resources.ends + usize::from(link.1)];
+        let empty = self.resources.links[usize::from(link.0) * self.resources.ends + usize::from(link.1)];
         let (held, budget) = (bytes_in(empty.since(now), rate), family.buffer);
         if held > budget {
             self.see_overflow(link, held, budget);
             return None;
         }
-        *empty = now.max(*empty) + time_for(bytes, rate);
-        Some(*empty)
+        Some(self.occupy(link, bytes))
+    }
+
+    /// Like [`World::depart`], for bytes that a window has limited already.
+    pub(super) fn occupy(&mut self, link: (u8, u8), bytes: u64) -> Time {
+        let (now, takes) = (self.now(), time_for(bytes, self.bandwidth(link)));
+        let empty = &mut self.resources.links[usize::from(link.0) * self.resources.ends + usize::from(link.1)];
+        *empty = now.max(*empty) + takes;
+        *empty
     }
 
     /// Like [`World::depart`] in any run. The size is computed only if it matters.
@@ -177,6 +187,7 @@ impl World {
         if self.resources.are_finite {
             self.resources.processors[usize::from(id.0)] = Inbox::default();
             self.resources.disks[usize::from(id.0)] = Time::ZERO;
+            (0..self.scenario.cluster.nodes).for_each(|peer| self.reset_lane(id, NodeId(peer)));
         }
     }
 }
@@ -197,7 +208,9 @@ pub(super) fn message_bytes(message: &PeerMessage) -> u64 {
         PeerMessage::Accept { batch, .. }
         | PeerMessage::Delegate { batch, .. }
         | PeerMessage::Forward { batch, .. } => batch.bytes().len(),
-        PeerMessage::Entries { entries, .. } => entries.iter().map(|(_, batch)| batch.bytes().len()).sum(),
+        PeerMessage::Entries { entries, .. } | PeerMessage::Batches { batches: entries } => {
+            entries.iter().map(|(_, batch)| batch.bytes().len()).sum()
+        }
         PeerMessage::Promise(promise) => {
             promise.entries.iter().filter_map(|entry| Some(entry.accepted.as_ref()?.1.bytes().len())).sum()
         }

@@ -1,0 +1,139 @@
+//! The bulk lane of a link with a finite bandwidth: the real [`Outbox`], its pieces and their echoes.
+//!
+//! A message enters the network with its last piece, and meets the usual faults there. Pieces and echoes are never
+//! lost, because TCP repeats them: they wait while their link is cut or their receiver does not read. A new connection
+//! has a new outbox, and everything in the old one is lost.
+
+use super::{World, event_queue::Class, item::Item, network::MessageKey, resources::message_bytes};
+use ios_core::{
+    ids::NodeId,
+    interface::Input,
+    message::PeerMessage,
+    options::Options,
+    time::Time,
+    wire::{ECHO, Outbox},
+};
+use std::rc::Rc;
+
+/// One direction of a connection between members.
+#[derive(Debug)]
+pub(super) struct Lane {
+    outbox: Outbox<Rc<(MessageKey, PeerMessage)>>,
+    /// The number of earlier connections.
+    connection: u32,
+}
+
+impl Lane {
+    pub(super) fn new(options: &Options) -> Self {
+        Self { outbox: Outbox::new(options), connection: 0 }
+    }
+}
+
+/// A piece that its receiver reacts to, or the echo of one.
+#[derive(Clone, Copy, Debug)]
+pub struct Signal {
+    /// The sender and the receiver of the lane.
+    pub lane: (NodeId, NodeId),
+    connection: u32,
+    kind: Kind,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Kind {
+    Piece { wants_echo: bool, has_backlog: bool },
+    Echo,
+}
+
+impl Signal {
+    fn link(self) -> (NodeId, NodeId) {
+        match self.kind {
+            Kind::Piece { .. } => self.lane,
+            Kind::Echo => (self.lane.1, self.lane.0),
+        }
+    }
+}
+
+impl World {
+    fn lane(&mut self, (from, to): (NodeId, NodeId)) -> &mut Lane {
+        &mut self.resources.lanes[usize::from(from.0) * self.processes.len() + usize::from(to.0)]
+    }
+
+    /// A member's connection to a peer has ended, or a new one begins.
+    pub(super) fn reset_lane(&mut self, from: NodeId, to: NodeId) {
+        if self.resources.are_finite {
+            let outbox = Outbox::new(&self.scenario.cluster.options);
+            let lane = self.lane((from, to));
+            *lane = Lane { outbox, connection: lane.connection + 1 };
+        }
+    }
+
+    /// Queues a bulk message. It is lost if there is no connection, or no room.
+    pub(super) fn send_bulk(&mut self, from: NodeId, to: NodeId, key: MessageKey, message: PeerMessage) {
+        let (bytes, budget) = (message_bytes(&message) as usize, self.scenario.network.buffer);
+        let is_connected = self.processes[usize::from(from.0)].links[usize::from(to.0)].is_some();
+        let outbox = &mut self.lane((from, to)).outbox;
+        let held = outbox.queued() as u64;
+        if is_connected && held <= budget && outbox.push(Rc::new((key, message)), bytes) {
+            return self.release_pieces((from, to));
+        }
+        if is_connected {
+            self.see_overflow((from.0, to.0), held, budget);
+        }
+        self.availability.disturb_link(from, to, self.queue.now());
+    }
+
+    fn release_pieces(&mut self, lane: (NodeId, NodeId)) {
+        let (now, connection) = (self.now(), self.lane(lane).connection);
+        while let Some(piece) = self.lane(lane).outbox.next(now) {
+            let (wants_echo, has_backlog) = (piece.wants_echo, piece.has_backlog);
+            let leaves = self.occupy((lane.0.0, lane.1.0), (piece.head().len() + piece.range.len()) as u64);
+            if let Some(frame) = piece.frame.filter(|_| piece.is_last) {
+                let (key, message) = Rc::unwrap_or_clone(frame);
+                self.travel(Some(leaves), lane, key, message);
+            }
+            if wants_echo || has_backlog {
+                self.send_signal(leaves, Signal { lane, connection, kind: Kind::Piece { wants_echo, has_backlog } });
+            }
+        }
+    }
+
+    fn send_signal(&mut self, leaves: Time, signal: Signal) {
+        let (from, to) = signal.link();
+        let at = leaves + self.network.notice(from.0, to.0, leaves.0);
+        self.queue.put(at, Class::Ready, Item::Signal(signal));
+    }
+
+    /// A piece or an echo arrives.
+    pub(super) fn take_signal(&mut self, signal: Signal) {
+        if self.lane(signal.lane).connection != signal.connection {
+            return;
+        }
+        let (now, (peer, id)) = (self.now(), signal.link());
+        let process = &self.processes[usize::from(id.0)];
+        let is_cut = self.network.is_blocked(peer.0, id.0) || self.network.is_clogged(peer.0, id.0);
+        if is_cut || process.paused || !process.runs() {
+            let again = now + self.scenario.cluster.options.heartbeat;
+            self.availability.disturb_link(signal.lane.0, signal.lane.1, again);
+            self.queue.put(again, Class::Ready, Item::Signal(signal));
+            return;
+        }
+        let is_transferring = match signal.kind {
+            Kind::Piece { wants_echo, has_backlog } => {
+                if wants_echo {
+                    let leaves = self.occupy((id.0, peer.0), ECHO.len() as u64);
+                    self.send_signal(leaves, Signal { kind: Kind::Echo, ..signal });
+                }
+                has_backlog
+            }
+            Kind::Echo => {
+                let is_transferring = self.lane(signal.lane).outbox.echoed(now);
+                self.release_pieces(signal.lane);
+                is_transferring
+            }
+        };
+        if is_transferring {
+            self.availability.transferred(id, now);
+            self.feed(id, Input::Transferring { peer }, None);
+        }
+    }
+}
