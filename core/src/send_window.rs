@@ -13,6 +13,8 @@
 //!   any rate.
 //! - The base delay expires with its *period*. The window then shrinks to [`WINDOW_MIN`] for one round trip, so that
 //!   the next sample sees an empty queue. Periods follow the clock, so all windows of a member drain together.
+//! - The two directions of a link *share* one round trip, and the window that permits more delay starves the other. So
+//!   both permit the same delay then, and keep their base delay, because a sample would measure the other's queue.
 //!
 //! A window only delays sending. No rule of safety depends on it.
 
@@ -26,6 +28,8 @@ pub const WINDOW_MIN: u64 = 4 << 10;
 const WINDOW_FIRST: u64 = 32 << 10;
 /// The length of a period, in election timeouts.
 const PERIOD: u64 = 4;
+/// The permitted delay of a shared round trip, in target delays.
+const SHARED_DELAY: u64 = 4;
 const SECOND: u64 = Span::secs(1).0;
 
 /// The bytes in flight through one bottleneck, and their limit.
@@ -43,6 +47,8 @@ pub(crate) struct SendWindow {
     is_saturated: bool,
     /// The base delay, and when it expires.
     base: Option<(Span, Time)>,
+    /// Whether its round trip has been shared since the base delay last expired.
+    is_shared: bool,
     flights: VecDeque<Flight>,
     in_flight: u64,
 }
@@ -66,6 +72,7 @@ impl SendWindow {
             rate: 0,
             is_saturated: false,
             base: None,
+            is_shared: false,
             flights: VecDeque::new(),
             in_flight: 0,
         }
@@ -104,6 +111,14 @@ impl SendWindow {
         self.is_saturated.then(|| Span(scale(bytes, SECOND, self.rate)))
     }
 
+    /// Another window fills a queue in which the acknowledgements of this one wait.
+    pub fn share(&mut self, now: Time) {
+        self.is_shared = true;
+        if let Some((_, expires)) = &mut self.base {
+            *expires = now + self.period;
+        }
+    }
+
     /// Records that `bytes` are sent under `number`.
     #[inline]
     pub fn send(&mut self, now: Time, number: u64, bytes: u64) {
@@ -124,7 +139,10 @@ impl SendWindow {
         let delay = now.since(at).max(Span::nanos(1));
         self.base = match self.base {
             Some((base, expires)) if now < expires || ahead >= WINDOW_MIN => Some((base.min(delay), expires)),
-            _ => Some((delay, Time(now.0 - now.0 % self.period.0) + self.period)),
+            _ => {
+                self.is_shared &= self.base.is_none();
+                Some((delay, Time(now.0 - now.0 % self.period.0) + self.period))
+            }
         };
         let total = ahead + bytes;
         let rate = scale(total, SECOND, delay.0).max(1);
@@ -140,6 +158,9 @@ impl SendWindow {
 
     fn permitted_delay(&self) -> Span {
         let base = self.base.map_or(Span::ZERO, |(base, _)| base);
+        if self.is_shared {
+            return self.target.times(SHARED_DELAY).max(base + self.target);
+        }
         base + base.min(self.target.times(2)) + self.target
     }
 }

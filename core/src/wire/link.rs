@@ -126,6 +126,11 @@ impl<T: Clone> Outbox<T> {
         Some(Piece { frame, range, is_last, wants_echo, has_backlog })
     }
 
+    /// A piece with a backlog has arrived from the peer, so echoes wait behind its bulk data.
+    pub fn peer_has_backlog(&mut self, now: Time) {
+        self.window.share(now);
+    }
+
     /// Takes an echo. Returns whether further bulk data is under way, which the driver reports as
     /// [`Input::Transferring`](crate::interface::Input::Transferring).
     pub fn echoed(&mut self, now: Time) -> bool {

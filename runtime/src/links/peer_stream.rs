@@ -77,6 +77,9 @@ impl PeerStream {
                     }
                     Received::Piece { wants_echo, has_backlog } => {
                         echoes += usize::from(wants_echo);
+                        if has_backlog {
+                            outbox.peer_has_backlog(now);
+                        }
                         has_backlog
                     }
                     Received::Echo => outbox.echoed(now),

@@ -123,6 +123,9 @@ impl World {
                     let leaves = self.occupy((id.0, peer.0), ECHO.len() as u64);
                     self.send_signal(leaves, Signal { kind: Kind::Echo, ..signal });
                 }
+                if has_backlog {
+                    self.lane((id, peer)).outbox.peer_has_backlog(now);
+                }
                 has_backlog
             }
             Kind::Echo => {
