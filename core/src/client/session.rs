@@ -19,7 +19,7 @@ pub(super) struct Session {
     ttl: Span,
     /// The cluster has seen the session at this time or later.
     heard: Time,
-    /// Whether a node has refused or queued one of its writes for overload since then.
+    /// Whether a node has refused or queued one of its writes for overload since it was last idle.
     is_held_back: bool,
     acked: Sequence,
     in_flight: VecDeque<Option<Tag>>,
@@ -90,7 +90,8 @@ impl Session {
     /// later.
     pub fn sign_of_life(&mut self, sent: Time) {
         self.heard = self.heard.max(sent);
-        self.is_held_back = false;
+        // The answer to a write that has waited shows little, and the next write may wait as long.
+        self.is_held_back &= !self.is_idle();
     }
 
     pub fn hold_back(&mut self) {
