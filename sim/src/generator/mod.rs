@@ -74,12 +74,14 @@ impl Profile {
 
 /// One seed out of this many is a guided campaign.
 const GUIDED: u64 = 2048;
+/// One seed out of this many has tight resources.
+const TIGHT: u64 = 6;
 
 pub fn generate(profile: Profile, seed: u64) -> Scenario {
     let mut draw = Draw::new(seed);
     let scenario = match profile {
         Profile::Swarm => {
-            let mut scenario = swarm(&mut draw, seed);
+            let mut scenario = ordinary(&mut draw, seed);
             let mut aside = Draw::aside(seed, Aside::Guidance);
             if aside.one_in(GUIDED) && !rare::is_patient(&scenario) {
                 guided(&mut aside, &mut scenario);
@@ -87,11 +89,11 @@ pub fn generate(profile: Profile, seed: u64) -> Scenario {
             scenario
         }
         Profile::Beyond => {
-            let mut scenario = swarm(&mut draw, seed);
+            let mut scenario = ordinary(&mut draw, seed);
             beyond(&mut draw, &mut scenario);
             scenario
         }
-        Profile::Overload => tight(&mut draw, seed),
+        Profile::Overload => tight(&mut draw, &mut Draw::aside(seed, Aside::Overload), seed),
         Profile::Calm => {
             let cluster = cluster(&mut draw, &mut Draw::aside(seed, Aside::Bytes));
             let run = Scenario::default().run;
@@ -115,15 +117,19 @@ pub fn generate(profile: Profile, seed: u64) -> Scenario {
     scenario
 }
 
-/// Tight resources: for the whole run in a cluster that suits them, or for a while in any cluster.
-fn tight(draw: &mut Draw, seed: u64) -> Scenario {
+fn ordinary(draw: &mut Draw, seed: u64) -> Scenario {
     let mut aside = Draw::aside(seed, Aside::Overload);
+    if aside.one_in(TIGHT) { tight(draw, &mut aside, seed) } else { swarm(draw, seed) }
+}
+
+/// Tight resources: for the whole run in a cluster that suits them, or for a while in any cluster.
+fn tight(draw: &mut Draw, aside: &mut Draw, seed: u64) -> Scenario {
     if aside.coin() {
         return overloaded(draw, seed);
     }
     let mut scenario = swarm(draw, seed);
     if !rare::is_patient(&scenario) {
-        squeezed(&mut aside, &mut scenario);
+        squeezed(aside, &mut scenario);
     }
     scenario
 }
@@ -301,7 +307,8 @@ fn aimed(outsider: &mut Draw, seed: u64, scenario: &mut Scenario) {
 /// seeds commit one to three. Drawn last, because a change must suit everything else.
 fn changing(seed: u64, calm: bool, scenario: &mut Scenario) {
     let mut draw = Draw::aside(seed, Aside::Changes);
-    if draw.coin() {
+    // Most seeds with a cluster of their own for overload have none.
+    if draw.range(1, 16) <= 9 {
         changes(&mut draw, scenario, calm);
     }
 }
@@ -517,6 +524,12 @@ pub(super) mod tests {
         "level=3",
         "spares=",
         "members n",
+        "bandwidth=",
+        "throughput=",
+        "processor ",
+        "load writes=",
+        " over=",
+        "narrow n",
     ];
 
     #[test]
