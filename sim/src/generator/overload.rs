@@ -11,9 +11,10 @@ use super::{
 };
 use crate::{
     scenario::{
-        Action, Cluster, Condition, Disk, Flap, Lasting, Line, Links, Liveness, Processor, Scenario, Target, Workload,
+        Action, ClientId, Cluster, Condition, Disk, Flap, Lasting, Line, Links, Liveness, Processor, Scenario, Target,
+        Workload,
     },
-    world::faults::{Crash, CrashAll, Load, Members, Narrow, Power, Rate, Slow, Writes},
+    world::faults::{Crash, CrashAll, Disconnect, Load, Members, Narrow, Power, Rate, Slow, Writes},
 };
 use ios_core::{
     ids::NodeId,
@@ -147,7 +148,7 @@ fn resources(draw: &mut Draw, scale: Scale, scenario: &mut Scenario) {
 fn hardship(draw: &mut Draw, scale: Scale, midway: Span, scenario: &mut Scenario) {
     let (timeout, nodes) = (scale.timeout, scenario.cluster.nodes);
     let (power, lasts) = (Power(draw.coin()), Span(draw.log_time(timeout.0, timeout.0 * 8)));
-    let action = match draw.range(0, 7) {
+    let action = match draw.range(0, 8) {
         0 => Crash { node: Target::Leader, power, back: draw.coin().then_some(lasts) }.into(),
         1 => Crash { node: draw.node(nodes), power, back: Some(lasts) }.into(),
         2 => CrashAll { power, back: Some(timeout) }.into(),
@@ -161,6 +162,8 @@ fn hardship(draw: &mut Draw, scale: Scale, midway: Span, scenario: &mut Scenario
             let lasting = Lasting { time: Some(Span::millis(1)), flap: Some(Flap { times: 30, gap: timeout }) };
             Members { nodes: (0..nodes).map(NodeId).collect(), lasting }.into()
         }
+        // It repeats all writes that it waits for.
+        5 => Disconnect { client: ClientId(1) }.into(),
         _ => return,
     };
     scenario.plan.push(at(midway, action));

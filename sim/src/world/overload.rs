@@ -9,8 +9,9 @@
 //! | `memory` | no send buffer overflows, and under steady overload a leader queues a bounded time of work |
 //!
 //! They judge runs with a `load` in which no message is lost, late or repeated, and in which the only other lines
-//! narrow a resource, crash a member or change the members. After a crash the load is not alone any more, so
-//! `stability` and `goodput` end there. All times are in election timeouts, so that sizes and rates can be scaled.
+//! narrow a resource, crash a member, change the members or disconnect a client. After a crash the load is not alone
+//! any more, so `stability` and `goodput` end there. All times are in election timeouts, so that sizes and rates can
+//! be scaled.
 
 use super::{
     Phase, World,
@@ -116,7 +117,7 @@ impl Overload {
         let actions = || scenario.plan.iter().map(|line| &line.action);
         let is_known = |action: &Action| {
             matches!(action, Action::Load(_) | Action::Narrow(_) | Action::Crash(_) | Action::CrashAll(_))
-                || matches!(action, Action::Members(_) | Action::Client { .. })
+                || matches!(action, Action::Members(_) | Action::Disconnect(_) | Action::Client { .. })
         };
         let applies = actions().any(|action| matches!(action, Action::Load(_)))
             && actions().all(is_known)
