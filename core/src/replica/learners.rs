@@ -61,10 +61,16 @@ impl Replica {
             self.learner.hear_of_all(standing.commit_index);
             self.fetch_if_missing(turn, from);
         }
+        // A learner may fetch from another member, so that the leader sees none of its requests.
+        let advances = self.links.standing(from).is_some_and(|(last, _)| last.commit_index < standing.commit_index);
+        let is_behind = matches!(&self.role, Role::Leader(it) if it.committed_before(standing.commit_index.next()));
+        if standing.wants_vote && advances && is_behind {
+            self.links.lags(from, turn.now);
+        }
         self.links.record(from, standing, turn.now);
     }
 
-    /// Whether a learner has lately asked for old entries or for a snapshot.
+    /// Whether a learner has lately fetched old entries or a snapshot.
     #[inline]
     pub(super) fn has_lagging_learner(&self, now: Time) -> bool {
         let lately = now - self.options.election_timeout.times(LAG_MEMORY);

@@ -91,7 +91,7 @@ struct Peer {
     linked: Option<DiskNonce>,
     /// The latest incarnation seen of each disk.
     seen: BTreeMap<DiskNonce, Incarnation>,
-    /// When it last asked for old entries, or connected.
+    /// When it last fetched old entries, or connected.
     lagged: Time,
     /// When a link to the disk that votes ended.
     left: Option<Time>,
@@ -200,7 +200,7 @@ impl Links {
         self.peer_mut(peer).lagged = now;
     }
 
-    /// When the disk on the link last asked for old entries, or connected.
+    /// When the disk on the link last fetched old entries, or connected.
     pub(super) fn lagged(&self, peer: NodeId) -> Time {
         self.peer(peer).lagged
     }
