@@ -54,8 +54,9 @@ pub(super) struct RequestQueue {
 }
 
 /// Makes room for a learner. Under overload it would stay behind for ever, because its link is no wider than those that
-/// the load saturates. So the leader fills its window, lets it drain, and pauses for as long as that took. This needs
-/// no estimate of the rate, which a paced sender cannot measure.
+/// the load saturates. So the leader fills its window, lets it drain, and pauses for twice as long as that took. That
+/// leaves room even if the learner shares its link with a follower. It needs no estimate of the rate, which a paced
+/// sender cannot measure.
 #[derive(Clone, Copy, Debug)]
 enum Pace {
     /// No ordinary command is proposed before this time.
@@ -212,7 +213,8 @@ impl RequestQueue {
         if let Pace::BusySince(since) = self.pace
             && self.backlog.window().in_flight() == 0
         {
-            self.pace = Pace::PausedUntil(now + now.since(since).min(self.backlog.window().target().times(PAUSE_MAX)));
+            let longest = self.backlog.window().target().times(PAUSE_MAX);
+            self.pace = Pace::PausedUntil(now + now.since(since).times(2).min(longest));
         }
     }
 
