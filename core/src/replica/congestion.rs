@@ -60,7 +60,9 @@ impl Replica {
                 self.contact = now;
                 self.put_off_election(turn);
             }
-            Role::Candidate(candidate) if candidate.fetches_from(peer) => self.extend_candidacy(turn),
+            Role::Candidate(candidate) if candidate.fetches_from(peer) || candidate.awaits(peer, now - grace) => {
+                self.extend_candidacy(turn);
+            }
             Role::Follower | Role::PreCandidate(_) | Role::Candidate(_) => {}
         }
     }

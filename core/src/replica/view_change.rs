@@ -125,6 +125,15 @@ pub(super) struct Candidate {
     known: Index,
     answers: BTreeMap<NodeId, Answer>,
     pub(super) omitted: Omitted,
+    since: Time,
+}
+
+impl Candidate {
+    /// Whether `peer` has not promised yet, and the candidacy began after `after`. In a new epoch a member promises
+    /// only when it has fetched all of the old one.
+    pub(super) fn awaits(&self, peer: NodeId, after: Time) -> bool {
+        self.since >= after && !self.answers.contains_key(&peer)
+    }
 }
 
 impl Replica {
@@ -289,7 +298,7 @@ impl Replica {
         self.index_requests.confirm_again();
         let known = self.learner.known_commit_index(&self.log);
         let (answers, omitted) = (BTreeMap::new(), Omitted::default());
-        self.become_candidate(Candidate { view, durable: false, from, known, answers, omitted });
+        self.become_candidate(Candidate { view, durable: false, from, known, answers, omitted, since: turn.now });
         self.extend_candidacy(turn);
         self.withheld.push(turn.journal, || Effect::Candidacy { view });
     }
