@@ -28,8 +28,9 @@ struct Performed {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Summary {
     promised: Option<View>,
-    /// The newest batch at each index; the view is absent if it is known to be committed.
-    newest: BTreeMap<Index, (Option<View>, Digest)>,
+    /// The newest acceptance at each index before it was known to be committed. A restart ignores later ones.
+    accepted: BTreeMap<Index, (View, Digest)>,
+    committed: BTreeMap<Index, Digest>,
     commit_index: Index,
 }
 
@@ -60,11 +61,14 @@ impl Summary {
     fn add(&mut self, fact: &Fact) {
         match fact {
             Fact::Identity(identity) => self.promised = Some(identity.promised),
+            Fact::Accepted { index, .. }
+                if self.committed.contains_key(index)
+                    || *index <= self.commit_index && self.accepted.contains_key(index) => {}
             Fact::Accepted { view, index, digest } => {
-                self.newest.insert(*index, (Some(*view), *digest));
+                self.accepted.insert(*index, (*view, *digest));
             }
             Fact::Committed { index, digest } => {
-                self.newest.insert(*index, (None, *digest));
+                self.committed.insert(*index, *digest);
             }
             Fact::CommitIndex { index } => self.commit_index = self.commit_index.max(*index),
             _ => {}
