@@ -52,25 +52,8 @@ impl Ghost {
                 self.vouch(node, *view, "BatchesAsk")
             }
             PeerMessage::Promise(promise) => self.promise(node, promise),
-            PeerMessage::Accept { view, index, batch, commit_index, coordinator } => {
-                if *coordinator != node {
-                    return Err((Oracle::Leadership, format!("{node} sends an Accept that {coordinator} shall count")));
-                }
-                self.check_commit_index(node, "Accept", *commit_index)?;
-                self.proposes(node, *view, *index, batch)?;
-                if view.node == node { self.vouch(node, *view, "Accept") } else { Ok(()) }
-            }
-            PeerMessage::AcceptDigest(accept) => {
-                self.check_commit_index(node, "AcceptDigest", accept.commit_index)?;
-                self.checks.count(Oracle::Proposal);
-                self.log.see_proposal(accept.view, accept.index, accept.digest)?;
-                if accept.view.node == node { self.vouch(node, accept.view, "AcceptDigest") } else { Ok(()) }
-            }
-            PeerMessage::Delegate { view, index, batch, commit_index } => {
-                self.owns(node, *view, "proposes in")?;
-                self.check_commit_index(node, "Delegate", *commit_index)?;
-                self.proposes(node, *view, *index, batch)?;
-                self.vouch(node, *view, "Delegate")
+            PeerMessage::Accept { .. } | PeerMessage::AcceptDigest(_) | PeerMessage::Delegate { .. } => {
+                self.check_proposal(node, message)
             }
             PeerMessage::Accepted { view, index, digest, incarnation } => {
                 self.checks.count(Oracle::Proposal);
@@ -117,6 +100,32 @@ impl Ghost {
             | PeerMessage::Probe(_)
             | PeerMessage::ProbeAck(_)
             | PeerMessage::Launched(_) => Ok(()),
+        }
+    }
+
+    fn check_proposal(&mut self, node: NodeId, message: &PeerMessage) -> Result<(), Finding> {
+        match message {
+            PeerMessage::Accept { view, index, batch, commit_index, coordinator } => {
+                if *coordinator != node {
+                    return Err((Oracle::Leadership, format!("{node} sends an Accept that {coordinator} shall count")));
+                }
+                self.check_commit_index(node, "Accept", *commit_index)?;
+                self.proposes(node, *view, *index, batch)?;
+                if view.node == node { self.vouch(node, *view, "Accept") } else { Ok(()) }
+            }
+            PeerMessage::AcceptDigest(accept) => {
+                self.check_commit_index(node, "AcceptDigest", accept.commit_index)?;
+                self.checks.count(Oracle::Proposal);
+                self.log.see_proposal(accept.view, accept.index, accept.digest)?;
+                if accept.view.node == node { self.vouch(node, accept.view, "AcceptDigest") } else { Ok(()) }
+            }
+            PeerMessage::Delegate { view, index, batch, commit_index } => {
+                self.owns(node, *view, "proposes in")?;
+                self.check_commit_index(node, "Delegate", *commit_index)?;
+                self.proposes(node, *view, *index, batch)?;
+                self.vouch(node, *view, "Delegate")
+            }
+            other => unreachable!("{other} is no proposal"),
         }
     }
 
