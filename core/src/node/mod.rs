@@ -647,10 +647,12 @@ impl<S: Service> Node<S> {
         }
     }
 
-    /// Whether nothing is left to write, or the disk does not take it. Records that were never written were never
-    /// acknowledged.
+    /// Whether nothing is left to write, or the disk does not take it within an election timeout. Records that were
+    /// never written were never acknowledged.
     fn is_wound_up(&mut self, out: &mut Vec<Output>) -> bool {
+        let timeout = self.config.options.election_timeout;
         self.replica.is_settled() && !self.journal.wants_flush() && !self.journal.is_writing()
+            || self.journal.waiting_since().is_some_and(|since| self.now.since(since) >= timeout)
             || self.with_turn(out, |replica, turn| replica.disk_stalls(turn))
     }
 
