@@ -345,7 +345,9 @@ impl Replica {
     /// committed by then. However large its write is, their disks are faster.
     fn disk_lags(&self, turn: &Turn) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
+        // A proposal that was taken from its delegate is accepted again, and that waits although it is durable.
+        let lacks = |index| index > self.requests.durable() && self.withheld.holds_acceptance(index);
         turn.journal.waiting_since().is_some_and(|since| turn.now.since(since) >= self.options.election_timeout)
-            && leader.earlier_commit_index().is_some_and(|index| self.withheld.holds_acceptance(index))
+            && leader.earlier_commit_index().is_some_and(lacks)
     }
 }

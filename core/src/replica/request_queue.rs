@@ -121,6 +121,11 @@ impl RequestQueue {
         self.waiting.is_empty()
     }
 
+    /// This leader's proposals up to here are durable on its disk.
+    pub(super) fn durable(&self) -> Index {
+        self.durable
+    }
+
     fn under_way(&self) -> usize {
         self.waiters.len() + self.backlog.len()
     }
