@@ -86,7 +86,7 @@ oracles! {
     Liveness = "liveness",
     /// Load alone causes no election, and ends no session or lease that its owner refreshes.
     Stability = "stability",
-    /// Under steady overload, the writes that succeed use at least half of the bottleneck.
+    /// Under steady overload, the writes that are executed in time use at least half of the bottleneck.
     Goodput = "goodput",
     /// After a load or a fault, service is normal within a small multiple of the time that the backlog needs.
     Resumption = "resumption",

@@ -3,9 +3,9 @@
 //! | oracle | holds if |
 //! | --- | --- |
 //! | `stability` | load alone causes no election, and ends no session or lease that its owner refreshes |
-//! | `goodput` | under steady overload, the writes that succeed use half of the bottleneck |
+//! | `goodput` | under steady overload, the writes that are executed while their clients wait use half of the bottleneck |
 //! | `resumption` | service is normal within [`RESUMES`] election timeouts plus twice the time of the backlog |
-//! | `amplification` | links and the log carry a small multiple of the bytes of distinct requests |
+//! | `amplification` | a leader logs a large request once, and links carry a small multiple of the distinct bytes |
 //! | `memory` | no send buffer overflows, and under steady overload a leader queues a bounded time of work |
 //!
 //! They judge runs with a `load` in which no message is lost, late or repeated, and in which the only other lines
@@ -64,7 +64,8 @@ pub(super) struct Overload {
     changed: Option<Time>,
     /// The latest load: its end, its rate and the size of its values.
     load: (Time, u64, u64),
-    /// Bytes of the writes of loads that have begun, that have ended, and that were done.
+    /// Bytes of the writes of loads that have begun, that have ended, and that a leader executed while their
+    /// client waited.
     begun: u64,
     ended: u64,
     done: u64,
@@ -75,9 +76,9 @@ pub(super) struct Overload {
     /// The requests that members have sent to each other, and their bytes.
     requests: BTreeSet<(SessionId, Sequence)>,
     distinct: u64,
-    /// The batches that were proposed, and the bytes of their large requests.
+    /// The batches that were proposed, and their large requests by the view that batched them.
     batches: BTreeSet<Digest>,
-    logged: u64,
+    logged: BTreeSet<(View, (SessionId, Sequence))>,
     /// Bytes of large frames on each link between members.
     carried: BTreeMap<(NodeId, NodeId), u64>,
     /// Bytes of large requests that clients have sent.
@@ -95,6 +96,8 @@ struct Stretch {
     capacity: u64,
     /// Bytes of snapshots that each disk has moved since.
     snapshots: BTreeMap<NodeId, u64>,
+    /// The fewest bytes in the leader's queue in the second half of the measurement. A burst passes, and this stays.
+    standing: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -137,18 +140,29 @@ impl Overload {
         }
     }
 
-    /// Notes the requests of a batch that a member sends. Returns the bytes of the large ones.
-    fn see_requests(&mut self, batch: &Batch) -> u64 {
-        let mut large = 0;
+    /// Notes the requests of a batch that a member sends.
+    fn see_requests(&mut self, batch: &Batch) {
         for command in batch.commands() {
-            if let Command::Request { session, sequence, payload, .. } = command {
-                let bytes = payload.len() as u64;
+            if let Command::Request { session, sequence, payload, .. } = command
+                && self.requests.insert((session, sequence))
+            {
                 // A small request takes several times its size in a batch or in a snapshot.
-                self.distinct += if self.requests.insert((session, sequence)) { bytes.max(256) } else { 0 };
-                large += if bytes >= LARGE { bytes } else { 0 };
+                self.distinct += (payload.len() as u64).max(256);
             }
         }
-        large
+    }
+
+    /// Notes a proposal. Returns a large request that the same leader has put into another batch before.
+    fn see_proposal(&mut self, batch: &Batch) -> Option<(SessionId, Sequence)> {
+        let view = batch.stamp().filter(|_| self.batches.insert(batch.digest()))?.view;
+        self.see_requests(batch);
+        let mut large = batch.commands().filter_map(|command| match command {
+            Command::Request { session, sequence, payload, .. } if payload.len() as u64 >= LARGE => {
+                Some((session, sequence))
+            }
+            _ => None,
+        });
+        large.find(|request| !self.logged.insert((view, *request)))
     }
 }
 
@@ -199,7 +213,6 @@ impl World {
         let Record { origin, request, .. } = &self.records[place];
         if *origin == Origin::Load {
             self.overload.ended += request.len() as u64;
-            self.overload.done += if done { request.len() as u64 } else { 0 };
         } else if *origin == Origin::Probe
             && let Some(began) = self.overload.probe.take()
             && let Backlog::Drains { since, .. } = self.overload.backlog
@@ -227,6 +240,11 @@ impl World {
             return;
         }
         let view = match note {
+            Note::Executed { session, sequence, .. } if self.processes[usize::from(id.0)].leading.is_some() => {
+                let mut awaited = self.clients.iter().flat_map(|client| &client.pending).map(|at| &self.records[*at]);
+                let write = awaited.find(|it| it.origin == Origin::Load && it.key == Some((*session, *sequence)));
+                return self.overload.done += write.map_or(0, |write| write.request.len() as u64);
+            }
             // A new leader has to find the rate again.
             Note::WindowOpened { view, .. } => {
                 return (self.overload.office, self.overload.stretch) = (Some((*view, self.now())), None);
@@ -266,14 +284,14 @@ impl World {
         if !self.judges_overload() {
             return;
         }
-        let overload = &mut self.overload;
         match message {
-            PeerMessage::Accept { batch, .. } | PeerMessage::Delegate { batch, .. }
-                if overload.batches.insert(batch.digest()) =>
-            {
-                overload.logged += overload.see_requests(batch);
+            PeerMessage::Accept { batch, .. } | PeerMessage::Delegate { batch, .. } => {
+                if let Some((session, sequence)) = self.overload.see_proposal(batch) {
+                    let text = format!("one leader puts request {sequence} of session {session} into the log twice");
+                    self.report_violation(Oracle::Amplification, text);
+                }
             }
-            PeerMessage::Forward { batch, .. } => drop(overload.see_requests(batch)),
+            PeerMessage::Forward { batch, .. } => self.overload.see_requests(batch),
             _ => {}
         }
         let bytes = message_bytes(message);
@@ -281,18 +299,13 @@ impl World {
             return;
         }
         self.outcome.checks.count(Oracle::Amplification);
-        let carried = overload.carried.entry((from, to)).or_default();
+        let carried = self.overload.carried.entry((from, to)).or_default();
         *carried += bytes;
-        let (carried, Overload { distinct, logged, has_crashed, .. }) = (*carried, &self.overload);
-        // A new leader may not know of a copy that its predecessor has proposed.
-        let text = if *logged > distinct * if *has_crashed { 2 } else { 1 } {
-            format!("the log takes {logged} bytes for {distinct} bytes of distinct requests")
-        } else if carried > COPIES * (distinct + 4 * LARGE) {
-            format!("{from} has sent {to} {carried} bytes for {distinct} bytes of distinct requests")
-        } else {
-            return;
-        };
-        self.report_violation(Oracle::Amplification, text);
+        let (carried, distinct) = (*carried, self.overload.distinct);
+        if carried > COPIES * (distinct + 4 * LARGE) {
+            let text = format!("{from} has sent {to} {carried} bytes for {distinct} bytes of distinct requests");
+            self.report_violation(Oracle::Amplification, text);
+        }
     }
 
     /// A client sends a request of this size. It may try each member, and each of them again after a refusal.
@@ -318,10 +331,9 @@ impl World {
         }
     }
 
-    fn judge_queue(&mut self, leader: NodeId, rate: u64) {
-        let Some(node) = &self.processes[usize::from(leader.0)].node else { return };
+    fn judge_queue(&mut self, leader: NodeId, held: u64, rate: u64) {
         self.outcome.checks.count(Oracle::Memory);
-        let (held, budget) = (node.queued_bytes() as u64, bytes_in(self.timeouts(QUEUED), rate) + self.overload.load.2);
+        let budget = bytes_in(self.timeouts(QUEUED), rate) + self.overload.load.2;
         if held > budget {
             let text = format!("{leader} queues {held} bytes under steady overload; its budget is {budget}");
             self.report_violation(Oracle::Memory, text);
@@ -366,28 +378,33 @@ impl World {
             return self.overload.stretch = None;
         };
         let (ramp, measured, disk) = (self.timeouts(RAMP), self.timeouts(MEASURED), self.throughput(leader));
-        let new = |from| Stretch { from, done, capacity: 0, snapshots: BTreeMap::new() };
+        let new = |from| Stretch { from, done, capacity: 0, snapshots: BTreeMap::new(), standing: u64::MAX };
         let stretch = self.overload.stretch.get_or_insert_with(|| new(now + ramp));
         if now <= stretch.from {
             return *stretch = new(stretch.from);
         }
         stretch.capacity += bytes_in(interval, rate);
+        if now >= stretch.from + Span(measured.0 / 2) {
+            let node = self.processes[usize::from(leader.0)].node.as_ref();
+            stretch.standing = stretch.standing.min(node.map_or(0, |node| node.queued_bytes() as u64));
+        }
         if now < stretch.from + measured {
             return;
         }
         // Snapshots take their share of a disk.
         let snapshots = stretch.snapshots.values().max().copied().unwrap_or(0);
         let left = if disk == 0 { u64::MAX } else { bytes_in(measured, disk).saturating_sub(snapshots) };
-        let (capacity, moved) = (stretch.capacity.min(left), done - stretch.done);
+        let (capacity, moved, standing) = (stretch.capacity.min(left), done - stretch.done, stretch.standing);
         *stretch = new(now);
         self.outcome.checks.count(Oracle::Goodput);
         if 2 * (moved + value) < capacity {
-            let text =
-                format!("writes of {moved} bytes succeeded in {measured} of overload; there was room for {capacity}");
+            let text = format!(
+                "writes of {moved} bytes were executed in {measured} of overload; there was room for {capacity}"
+            );
             return self.report_violation(Oracle::Goodput, text);
         }
         // With delegates, a leader uses several links.
-        self.judge_queue(leader, rate.max(moved * 1_000_000_000 / measured.0));
+        self.judge_queue(leader, standing, rate.max(moved * 1_000_000_000 / measured.0));
     }
 
     fn judge_resumption(&mut self) {
