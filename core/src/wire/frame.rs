@@ -72,7 +72,7 @@ pub enum FrameError {
     PayloadTrailing { bytes: usize },
     /// A payload that must be a batch does not decode as one.
     Batch,
-    /// The head of a piece of bulk data has an unknown flag, or a length over the limit.
+    /// The head of a piece of bulk data has an unknown flag or a length over the limit, or it comes before `Hello`.
     Piece,
     /// The input ends within the frame.
     Truncated,
@@ -103,7 +103,7 @@ impl fmt::Display for FrameError {
             FrameError::PayloadShort { bytes } => write!(f, "{bytes} bytes are missing in a frame's payload area"),
             FrameError::PayloadTrailing { bytes } => write!(f, "{bytes} bytes too many in a frame's payload area"),
             FrameError::Batch => f.write_str("a payload is not a batch"),
-            FrameError::Piece => f.write_str("the head of a piece of bulk data is damaged"),
+            FrameError::Piece => f.write_str("a piece of bulk data is damaged, or comes before the Hello"),
             FrameError::Truncated => f.write_str("the bytes end before the frame does"),
             FrameError::Trailing { bytes } => write!(f, "{bytes} bytes too many after a frame"),
         }

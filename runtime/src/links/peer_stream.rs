@@ -6,7 +6,7 @@ use ios_core::{
     message::PeerMessage,
     options::Options,
     time::Time,
-    wire::{ECHO, Encoded, LinkReader, Outbox, Received},
+    wire::{ECHO, Encoded, FrameError, LinkReader, Outbox, Received},
 };
 use mio::net::TcpStream;
 use std::sync::Arc;
@@ -64,17 +64,26 @@ impl PeerStream {
         }
     }
 
-    /// Reads at most one iteration's share, and appends the events in it to `arrivals`.
-    pub(super) fn read(&mut self, now: Time, buffer: &mut ReadBuffer, arrivals: &mut Vec<Arrival>) -> Result<(), Lost> {
+    /// Reads at most one iteration's share, and appends the events in it to `arrivals`. A peer that is not
+    /// `identified` must begin with a message, so that a stranger gets no echoes to pile up here.
+    pub(super) fn read(
+        &mut self,
+        now: Time,
+        mut identified: bool,
+        buffer: &mut ReadBuffer,
+        arrivals: &mut Vec<Arrival>,
+    ) -> Result<(), Lost> {
         let Self { pipe, reader, outbox } = self;
         let (mut echoes, mut is_reported) = (0, false);
         let read = pipe.read_share(None, usize::MAX, &mut buffer.scratch, |mut bytes| {
             while let Some(received) = reader.read(&mut bytes, &mut buffer.payloads)? {
                 let is_transferring = match received {
                     Received::Message(message) => {
+                        identified = true;
                         arrivals.push(Arrival::Message(message));
                         false
                     }
+                    _ if !identified => return Err(Lost::Frame(FrameError::Piece)),
                     Received::Piece { wants_echo, has_backlog } => {
                         echoes += usize::from(wants_echo);
                         if has_backlog {

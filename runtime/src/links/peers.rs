@@ -458,7 +458,7 @@ impl Peers {
     ) -> Result<(), String> {
         let mut received = std::mem::take(&mut self.received);
         let socket = self.sockets.get_mut(number).expect("the caller has it");
-        let read = socket.stream.read(now, read_buffer, &mut received);
+        let read = socket.stream.read(now, matches!(socket.stage, Stage::Up { .. }), read_buffer, &mut received);
         if socket.stream.pipe.is_readable() {
             list_once(&mut self.ready, &mut socket.ready, number);
         }

@@ -17,7 +17,7 @@ use ios_core::{
     message::{ClientRequest, ClientResponse, Hello, PeerMessage},
     options::Options,
     time::{Span, Time},
-    wire::{Encoder, FrameReader, Framed, SmallPayloads, checksum},
+    wire::{Encoder, FrameReader, Framed, Piece, SmallPayloads, checksum},
 };
 use mio::{Events, Interest, Poll, Waker, net::TcpListener};
 use std::{
@@ -464,6 +464,17 @@ fn only_a_few_peers_that_are_no_members_get_a_link() {
         sockets.push(socket);
     }
     assert_eq!(low.links(18, true), 0);
+}
+
+#[test]
+fn a_stranger_gets_no_echo() {
+    let (mut low, _) = pair();
+    let mut socket = TcpStream::connect(low.peers.listener().local_addr().unwrap()).unwrap();
+    let piece = Piece::<()> { frame: None, range: 0..0, is_last: false, wants_echo: true, has_backlog: false };
+    socket.write_all(&piece.head()).unwrap();
+    socket.set_nonblocking(true).unwrap();
+    run(&mut [&mut low], &mut Time(1), |_| socket.peek(&mut [0]).is_ok());
+    assert_eq!(socket.read(&mut [0; 8]).unwrap(), 0);
 }
 
 #[test]
