@@ -10,12 +10,12 @@
 //! leader ([`Counting`](crate::service::session::Counting)).
 
 use super::{
-    Role, adaptive_thrifty::AdaptiveThrifty, choice::Decision, latency::PeerLatency, lease::Tenure, window::Window,
+    Role, adaptive_thrifty::AdaptiveThrifty, choice::Decision, latency::PeerLatency, lease::Tenure,
+    replication::Inflights, window::Window,
 };
 use crate::{
     batch::{Batch, Stamp},
     ids::{Incarnation, Index, NodeId, View},
-    send_window::SendWindow,
     time::{Span, Time},
 };
 use alloc::collections::{BTreeMap, VecDeque};
@@ -51,8 +51,7 @@ pub(super) struct Leader {
     /// Number of the last heartbeat sent.
     pub(super) round: u64,
     pub(super) acks: BTreeMap<NodeId, Ack>,
-    /// The large batches in flight to each follower, by index.
-    pub(super) inflights: BTreeMap<NodeId, SendWindow>,
+    pub(super) inflights: BTreeMap<NodeId, Inflights>,
     /// The latest `Forward` of each follower, for ordinary and for urgent commands.
     pub(super) forwarded: BTreeMap<(NodeId, bool), (Incarnation, u64)>,
     /// Latency of the peers. Tracked only if the options give a choice of peers to ask.
@@ -134,7 +133,7 @@ impl Leader {
     /// Records that `peer` has answered the proposal at `index`, so that no earlier batch is in flight to it.
     #[inline]
     pub(super) fn acknowledge(&mut self, now: Time, peer: NodeId, index: Index) {
-        if let Some(window) = self.inflights.get_mut(&peer) {
+        if let Some(Inflights { window, .. }) = self.inflights.get_mut(&peer) {
             window.acknowledge(now, index.0);
         }
     }

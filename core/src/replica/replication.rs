@@ -13,14 +13,16 @@
 //! the digest identifies the batch everywhere in this protocol. Any other member answers `Missing`, and gets the batch.
 //! The question travels behind the earlier copies, so a copy is sent again only if it was lost.
 //!
-//! A follower that is a whole [send window](crate::send_window) behind the quorum gets digests too. So the leader's
-//! queue for it stays short, and it can vote soon if it is needed. It fetches the batches that were chosen without it.
+//! A follower that is a whole [send window](crate::send_window) behind the quorum is left out, but for one repetition
+//! with each heartbeat, whose answer opens its window again. So the leader's queue for it stays short, and it can vote
+//! soon if it is needed. It fetches the batches that were chosen without it.
 //!
 //! This file covers the leader that runs phase 2 itself. [`super::delegation`] covers delegates and the choice
 //! between them.
 
 use super::{
     Replica, Role,
+    leader::Leader,
     log::Diverged,
     retry_interval,
     turn::{Effect, Turn},
@@ -42,8 +44,18 @@ pub(super) const RESEND_MAX: usize = 16;
 /// The retry interval doubles up to this many times, but not beyond an election timeout: a follower that hears
 /// heartbeats must not wait longer than that for the entries.
 const BACKOFF_MAX: u32 = 4;
-/// The most bytes of large batches in flight to a follower that is behind the quorum.
+/// The least and the most bytes in flight at which a follower that is behind the quorum is left out.
+const INFLIGHT_MIN: u64 = 32 << 10;
 const INFLIGHT_MAX: u64 = 32 << 20;
+
+/// The batches in flight to one follower.
+#[derive(Clone, Debug)]
+pub(super) struct Inflights {
+    /// Each flight has the index of its batch as its number.
+    pub(super) window: SendWindow,
+    /// When it last got a repetition in place of a batch.
+    asked: Time,
+}
 
 /// Whether a message last sent at `sent`, and repeated `resent` times, is due again. The first repetition comes after
 /// `patience`.
@@ -111,14 +123,14 @@ impl Replica {
         turn.note(Note::Proposed { view, index, digest, recovered });
         if coordinates {
             let acceptors = asked.unwrap_or(self.others());
-            let whole = match batch.is_large() {
-                true if recovered => NodeSet::EMPTY,
-                true => self.reserve_inflight(turn.now, acceptors, index, &batch),
-                false => acceptors,
+            let (whole, asked_about) = match recovered {
+                true if batch.is_large() => (NodeSet::EMPTY, acceptors),
+                true => (acceptors, NodeSet::EMPTY),
+                false => self.reserve_inflight(turn.now, acceptors, index, &batch),
             };
             let accept = || Accept { view, index, batch: batch.clone(), commit_index, coordinator };
             turn.send_with(whole, || accept().message());
-            turn.send_with(acceptors.difference(whole), || accept().repetition(0));
+            turn.send_with(asked_about, || accept().repetition(0));
         } else {
             turn.send(
                 NodeSet::only(coordinator),
@@ -131,21 +143,31 @@ impl Replica {
         self.store(turn, view, index, batch, coordinator);
     }
 
-    /// The `acceptors` that have room for a large batch. It is in flight to them from now on.
-    fn reserve_inflight(&mut self, now: Time, acceptors: NodeSet, index: Index, batch: &Batch) -> NodeSet {
-        let (bytes, timeout) = (batch.bytes().len() as u64, self.options.election_timeout);
-        let (commit_index, inflights) = (self.log.commit_index(), &mut self.role.leader_mut().inflights);
-        let has_room = |peer: &NodeId| {
-            let new = || SendWindow::new(Span(timeout.0 / 2), timeout, INFLIGHT_MAX);
-            let window = inflights.entry(*peer).or_insert_with(new);
-            let is_behind = window.oldest().is_some_and(|oldest| oldest <= commit_index.0);
-            let has_room = !is_behind || window.in_flight() < window.capacity();
-            if has_room {
-                window.send(now, index.0, bytes);
+    /// The `acceptors` that have room for a batch, which is in flight to them from now on, and those of the others
+    /// that are due for a repetition.
+    #[inline]
+    fn reserve_inflight(&mut self, now: Time, acceptors: NodeSet, index: Index, batch: &Batch) -> (NodeSet, NodeSet) {
+        let Options { heartbeat, election_timeout: timeout, .. } = self.options;
+        let (commit_index, Leader { inflights, acks, .. }) = (self.log.commit_index(), self.role.leader_mut());
+        let (mut whole, mut asked_about) = (NodeSet::EMPTY, NodeSet::EMPTY);
+        for peer in acceptors.iter() {
+            let Inflights { window, asked } = inflights.entry(peer).or_insert_with(|| Inflights {
+                window: SendWindow::new(Span(timeout.0 / 2), timeout, INFLIGHT_MAX),
+                asked: Time::ZERO,
+            });
+            let is_full = window.in_flight() >= INFLIGHT_MIN && window.in_flight() >= window.capacity();
+            let is_behind = is_full && window.oldest().is_some_and(|oldest| oldest <= commit_index.0);
+            // A snapshot needs the link more than batches that cannot be executed yet.
+            let lacks_state = batch.is_large() && acks.get(&peer).is_some_and(|ack| ack.lacks_state);
+            if !is_behind && !lacks_state {
+                window.send(now, index.0, batch.bytes().len() as u64);
+                whole.insert(peer);
+            } else if now.since(*asked) >= heartbeat {
+                *asked = now;
+                asked_about.insert(peer);
             }
-            has_room
-        };
-        acceptors.iter().filter(has_room).collect()
+        }
+        (whole, asked_about)
     }
 
     /// Handles the answer of a member that lacks the batch of a proposal.
