@@ -7,7 +7,8 @@
 //!   more than [`DELAY_MAX`] election timeouts. A command that has waited for three quarters of its time is refused
 //!   too, so that its client hears of it in time, and the bottleneck works only for clients that still wait.
 //! - *Urgent commands* keep sessions and leases alive. They leave first and outside the window, within a share for each
-//!   caller and a share of the window. Beyond the first share they are ordinary commands.
+//!   caller and a share of the window. Beyond the first share they are ordinary commands. A few small commands
+//!   go the same way, so that a flood of large values does not keep a client from taking a lock.
 //!
 //! # Why it is safe
 //! A refused command has never left this queue, so this attempt is not done. The client knows whether it has made
@@ -18,7 +19,7 @@ use super::{
     turn::Turn,
 };
 use crate::{
-    batch::Command,
+    batch::{Command, LARGE},
     ids::{ConnectionId, Incarnation, NodeId},
     interface::{Note, Output},
     message::{ClientResponse, Refusal, RequestKey},
@@ -40,6 +41,10 @@ const TARGET_MAX: Span = Span::millis(125);
 const DELAY_MAX: u64 = 4;
 /// The commands of a client are not urgent while it has this many bytes of urgent ones in the queue.
 const URGENT_SHARE: usize = 16 << 10;
+/// A small command passes a standing queue whose commands are this many times as large, while fewer than
+/// [`PASSING_MAX`] urgent ones wait.
+const PASSING_RATIO: usize = 16;
+const PASSING_MAX: usize = 16;
 
 /// The recipient of a command's result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,6 +109,13 @@ pub struct Request {
     /// When the client stops waiting.
     pub deadline: Time,
     pub is_urgent: bool,
+}
+
+impl Request {
+    /// The longest expected delay with which it is admitted.
+    pub(super) fn delay_max(&self, now: Time, options: &Options) -> Span {
+        Span(self.deadline.since(now).0 / 2).min(options.election_timeout.times(DELAY_MAX))
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -230,7 +242,7 @@ impl Backlog {
     #[inline]
     pub(super) fn admit(&mut self, turn: &mut Turn, options: &Options, others: usize, mut request: Request) {
         let (size, connection) = (request.command.size(), request.waiter.connection());
-        request.is_urgent = request.is_urgent
+        request.is_urgent = (request.is_urgent || self.lets_pass(turn.now, size))
             && connection.and_then(|connection| self.shares.get(&connection)).is_none_or(|used| *used < URGENT_SHARE);
         if let Some(retry_after) = self.excess(turn.now, options, others, &request) {
             return shed(turn, request.waiter, retry_after);
@@ -255,6 +267,15 @@ impl Backlog {
         queue.push_back(Queued { request, arrived: turn.now, number: self.last_number, share });
     }
 
+    /// Whether a command of `size` bytes is so small among the queued ones that it may pass them at no cost.
+    #[inline]
+    fn lets_pass(&self, now: Time, size: usize) -> bool {
+        self.is_standing(now)
+            && size < LARGE
+            && size * PASSING_RATIO * self.len() <= self.bytes
+            && self.urgent.len() < PASSING_MAX
+    }
+
     /// The time after which the queue may have room for a request; `None` if it has room now.
     #[inline]
     fn excess(&self, now: Time, options: &Options, others: usize, request: &Request) -> Option<Span> {
@@ -266,8 +287,7 @@ impl Backlog {
         if request.is_urgent || !self.is_standing(now) {
             return is_full.then_some(Span::ZERO);
         }
-        let longest = options.election_timeout.times(DELAY_MAX);
-        let bound = Span(request.deadline.since(now).0 / 2).min(longest);
+        let (longest, bound) = (options.election_timeout.times(DELAY_MAX), request.delay_max(now, options));
         // Without a measured rate, the last delay is the best guess at the next one.
         let waited = now.since(self.ordinary[0].arrived);
         let ahead = self.window.time_for((self.bytes + request.command.size()) as u64);
@@ -446,7 +466,7 @@ impl Backlog {
 
 /// Refuses a command for overload.
 #[cold]
-fn shed(turn: &mut Turn, waiter: Waiter, retry_after: Span) {
+pub(super) fn shed(turn: &mut Turn, waiter: Waiter, retry_after: Span) {
     refuse(turn, waiter, Refusal::Overloaded { retry_after });
     turn.note(Note::Shed);
 }

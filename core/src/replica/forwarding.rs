@@ -22,7 +22,7 @@
 
 use super::{
     Replica, Role,
-    admission::{Backlog, Queued, Request, Room, Waiter, refuse},
+    admission::{Backlog, Queued, Request, Room, Waiter, refuse, shed},
     turn::Turn,
 };
 use crate::{
@@ -175,7 +175,14 @@ impl Replica {
         if !forwards || self.forwards_to().is_none() {
             return Some(request);
         }
-        self.forwards.backlog.admit(turn, &self.options, self.forwards.waiting, request);
+        // This replica answers when it has executed the command itself, so its own lag counts like a queue.
+        let lag = self.forwards.placed.first_key_value().map_or(Span::ZERO, |(_, first)| turn.now.since(first.at));
+        let is_loaded = self.moved.is_some_and(|at| turn.now.since(at) < self.options.election_timeout);
+        if is_loaded && !request.is_urgent && lag > request.delay_max(turn.now, &self.options) {
+            shed(turn, request.waiter, self.options.election_timeout);
+        } else {
+            self.forwards.backlog.admit(turn, &self.options, self.forwards.waiting, request);
+        }
         None
     }
 
