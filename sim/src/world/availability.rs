@@ -101,9 +101,10 @@ enum Kind {
 impl Kind {
     fn of(request: &ClientRequest) -> Option<Self> {
         match request {
-            ClientRequest::Register { .. } | ClientRequest::Write { .. } | ClientRequest::KeepAlive { .. } => {
-                Some(Kind::Command)
-            }
+            ClientRequest::Register { .. }
+            | ClientRequest::Write { .. }
+            | ClientRequest::KeepAlive { .. }
+            | ClientRequest::Close { .. } => Some(Kind::Command),
             ClientRequest::Read { .. } | ClientRequest::ParticipantRead { .. } => Some(Kind::Read),
             _ => None,
         }
