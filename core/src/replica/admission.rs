@@ -32,8 +32,8 @@ use bytes::Bytes;
 
 /// No more commands are queued beyond this many bytes: the limit on their number alone would not bound memory.
 pub const QUEUE_BYTES_MAX: usize = 64 << 20;
-/// The largest send window in bytes.
-const WINDOW_MAX: u64 = 32 << 20;
+/// The largest send window in bytes. If a link narrows suddenly, a refresh of a lease waits for this much.
+const WINDOW_MAX: u64 = 8 << 20;
 /// The target delay of the window is a quarter of the election timeout, and at most this, because a refresh of a lease
 /// waits for the window before it.
 const TARGET_MAX: Span = Span::millis(125);
