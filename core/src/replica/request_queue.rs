@@ -49,6 +49,8 @@ pub(super) struct RequestQueue {
     executed: Index,
     durable: Index,
     pace: Pace,
+    /// Urgent commands filled the last batch, and an ordinary one was ready. It leads the next one, or it might starve.
+    is_ordinary_next: bool,
     /// The adaptive batching delay.
     batch_delay: BatchDelay,
 }
@@ -112,6 +114,7 @@ impl RequestQueue {
             executed: Index::ZERO,
             durable: Index::ZERO,
             pace: Pace::PausedUntil(Time::ZERO),
+            is_ordinary_next: false,
             batch_delay: BatchDelay::default(),
         }
     }
@@ -185,12 +188,16 @@ impl RequestQueue {
             waiters.push_back(waiter);
         };
         let mut room = Room::new(options.max_batch, options.max_batch_bytes);
-        backlog.take_urgent(options, index.0, &mut room, &mut take);
-        if is_permitted {
-            let bytes = backlog.take_ordinary(turn, options, index.0, &mut room, &mut take);
-            if cut.has_learner && is_standing && bytes > 0 && matches!(self.pace, Pace::PausedUntil(_)) {
-                self.pace = Pace::BusySince(now);
-            }
+        if !self.is_ordinary_next {
+            backlog.take_urgent(options, index.0, &mut room, &mut take);
+        }
+        let bytes = if is_permitted { backlog.take_ordinary(turn, options, index.0, &mut room, &mut take) } else { 0 };
+        if self.is_ordinary_next {
+            backlog.take_urgent(options, index.0, &mut room, &mut take);
+        }
+        self.is_ordinary_next = bytes == 0 && is_permitted && backlog.may_send_ordinary(now);
+        if cut.has_learner && is_standing && bytes > 0 && matches!(self.pace, Pace::PausedUntil(_)) {
+            self.pace = Pace::BusySince(now);
         }
         let batch = builder.finish(cut.stamp);
         let (digest, count) = (batch.digest(), batch.len());
