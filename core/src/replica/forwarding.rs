@@ -178,6 +178,11 @@ impl Replica {
         // This replica answers when it has executed the command itself, so its own lag counts like a queue.
         let lag = self.forwards.placed.first_key_value().map_or(Span::ZERO, |(_, first)| turn.now.since(first.at));
         let is_loaded = self.moved.is_some_and(|at| turn.now.since(at) < self.options.election_timeout);
+        let can_move = request.waiter.connection().is_some_and(|connection| !connection.is_local());
+        if is_loaded && request.is_urgent && can_move && lag > self.options.election_timeout {
+            // The answer might come too late for a session or a lease. The leader gives it sooner.
+            return Some(request);
+        }
         if is_loaded && !request.is_urgent && lag > request.delay_max(turn.now, &self.options) {
             shed(turn, request.waiter, self.options.election_timeout);
         } else {
@@ -242,6 +247,8 @@ impl Replica {
         while let Some(first) = forwards.sent.first_entry().filter(|first| is_late(first.get().at)) {
             let (number, sent) = first.remove_entry();
             forwards.acknowledge(now, number, sent.is_urgent);
+            // The leader does not answer. Queued commands would each wait as long again, one window after the other.
+            forwards.backlog.refuse_all(turn, leader);
         }
     }
 
