@@ -35,7 +35,7 @@ use crate::{
     ids::{Digest, Index, NodeId, NodeSet, View},
     interface::{Ignored, Learned, Note},
     message::PeerMessage,
-    options::{Delegate, Thrifty},
+    options::{Delegate, Participant, Thrifty},
     quorum::MEMBERS_MAX,
     time::Time,
 };
@@ -89,6 +89,7 @@ impl Replica {
     pub(super) fn next_coordinator(&mut self, now: Time, origin: Option<NodeId>) -> NodeId {
         let next = match self.options.delegate {
             Delegate::None => None,
+            _ if self.is_overloaded_by_forwards(now) => None,
             Delegate::Forwarder => origin.filter(|origin| self.delegates(now).any(|node| node == *origin)),
             Delegate::Rotate(most) => {
                 let leader = self.role.leader_mut();
@@ -195,7 +196,14 @@ impl Replica {
             _ => false,
         };
         // While the configuration changes, all members are asked, so that they enter the next epoch together.
-        (is_thrifty && self.boundary().is_none()).then(|| self.sufficient_acceptors(now, sure))
+        let is_thrifty = is_thrifty && self.boundary().is_none() && !self.is_overloaded_by_forwards(now);
+        is_thrifty.then(|| self.sufficient_acceptors(now, sure))
+    }
+
+    /// Whether followers forward more than this leader can commit. Their answers then wait behind their commands and
+    /// seem late. A leader that relied on a delegate or on a few acceptors would turn to others for most batches.
+    fn is_overloaded_by_forwards(&self, now: Time) -> bool {
+        self.options.participant == Participant::Forward && self.requests.backlog.is_standing(now)
     }
 
     fn sufficient_acceptors(&self, now: Time, sure: NodeSet) -> NodeSet {

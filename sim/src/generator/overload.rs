@@ -18,7 +18,7 @@ use crate::{
 };
 use ios_core::{
     ids::NodeId,
-    options::{Delegate, Options, Participant},
+    options::{Options, Participant},
     quorum::QuorumSpec,
     time::{Span, Time},
 };
@@ -121,9 +121,7 @@ fn roomy_cluster(draw: &mut Draw, seed: u64) -> Cluster {
     let options = &mut cluster.options;
     (options.heartbeat, options.election_timeout) = (heartbeat, election_timeout);
     (options.explicit_commit, options.thrifty, options.participant) = (explicit_commit, thrifty, participant);
-    // Rotating delegates answer over the links that forwarded writes saturate, and goodput may fall to a fifth.
-    let suits = participant == Participant::Redirect || !matches!(delegate, Delegate::Rotate(_));
-    options.delegate = if draw.coin() && suits { delegate } else { options.delegate };
+    options.delegate = if draw.coin() { delegate } else { options.delegate };
     options.max_batch_bytes = draw.log(4 << 10, 64 << 10) as usize;
     options.snapshot_block = draw.log(4 << 10, 8 << 10) as u32;
     options.journal.segment_bytes = 256 << 10;
