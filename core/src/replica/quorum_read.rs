@@ -129,7 +129,7 @@ impl Replica {
 
     /// Repeats the question to members that have not answered, and gives up reads that have waited too long.
     pub(super) fn retry_quorum_reads(&mut self, turn: &mut Turn) {
-        self.give_up_quorum_reads(turn, turn.now - self.options.election_timeout);
+        self.give_up_quorum_reads(turn, self.reads_late_before(turn.now));
         if let Some(Asked { number, question, .. }) = self.quorum_reads.asked() {
             let silent = self.others().difference(question.answered);
             turn.send(silent, PeerMessage::HighWaterAsk { nonce: (self.incarnation, *number) });

@@ -188,9 +188,15 @@ impl Replica {
         }
     }
 
+    /// Reads that have waited for other members since before this time are given up. Between two epochs all are,
+    /// because nobody is asked, and a slow disk may take long to enter the next one.
+    pub(super) fn reads_late_before(&self, now: Time) -> Time {
+        if self.takes_part() { now - self.options.election_timeout } else { Time::NEVER }
+    }
+
     /// Repeats an unanswered request, and refuses reads that have waited too long.
     pub(super) fn retry_read_index(&mut self, turn: &mut Turn) {
-        self.give_up_read_index(turn, turn.now - self.options.election_timeout);
+        self.give_up_read_index(turn, self.reads_late_before(turn.now));
         if let Some(Asked { number, question: leader, .. }) = self.index_requests.reads.asked() {
             let nonce = (self.incarnation, *number);
             turn.send(NodeSet::only(*leader), PeerMessage::ReadIndexAsk { nonce });
