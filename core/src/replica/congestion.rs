@@ -100,7 +100,8 @@ impl Replica {
             return chosen;
         };
         let delivered = transfer.delivered.min(chosen);
-        if delivered <= self.log.commit_index() {
+        // Each answer leads here again, so a probe must have a later index to ask about.
+        if delivered <= self.log.commit_index() && transfer.delivered < self.learner.chosen() {
             self.probe(turn, leader);
         }
         delivered
