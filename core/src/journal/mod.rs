@@ -667,9 +667,11 @@ impl Journal {
         Time::earlier(self.identity.waiting_since(), Time::earlier(creation, round))
     }
 
-    /// The time that a slow but working disk may need for the bytes of the current group commit.
+    /// The time that a slow but working disk may need for the bytes of the current group commit, and for a block of a
+    /// snapshot before them.
     pub fn transfer_time(&self) -> Span {
-        TIME_PER_KIB.times(self.round_bytes() as u64 >> 10)
+        let block = self.snapshots.draft.as_ref().map_or(0, |draft| draft.seal().block);
+        TIME_PER_KIB.times((self.round_bytes() as u64 + u64::from(block)) >> 10)
     }
 
     /// Whether too many bytes wait for the disk. Callers must then not hand in records that they can get again later.

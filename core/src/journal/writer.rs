@@ -388,6 +388,11 @@ impl Journal {
         self.round.as_ref().map_or(0, |round| round.bytes)
     }
 
+    /// The highest index in the current group commit; zero if there is none.
+    pub fn last_in_round(&self) -> Index {
+        self.round.iter().flat_map(|round| &round.headers).map(|header| header.index).max().unwrap_or(Index::ZERO)
+    }
+
     /// A new operation id.
     pub(super) fn next_op(&mut self) -> OpId {
         self.ops += 1;

@@ -341,13 +341,14 @@ impl Replica {
         Time::earlier(due, room).is_some_and(|since| turn.now.since(since) >= self.options.election_timeout)
     }
 
-    /// Whether this leader's disk has not answered for an election timeout, and lacks an entry that the others had
-    /// committed by then. However large its write is, their disks are faster.
+    /// Whether this leader's disk has not answered for an election timeout, and the others had committed all of its
+    /// write by then. However large that is, their disks are faster. A part of it would prove nothing, because members
+    /// group their records differently.
     fn disk_lags(&self, turn: &Turn) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         // A proposal that was taken from its delegate is accepted again, and that waits although it is durable.
         let lacks = |index| index > self.requests.durable() && self.withheld.holds_acceptance(index);
         turn.journal.waiting_since().is_some_and(|since| turn.now.since(since) >= self.options.election_timeout)
-            && leader.earlier_commit_index().is_some_and(lacks)
+            && leader.earlier_commit_index().is_some_and(|index| lacks(index) && index >= turn.journal.last_in_round())
     }
 }
