@@ -26,6 +26,8 @@ pub(super) struct Progress {
     ended: u64,
     /// Indexes executed, summed over the core.
     executed: u64,
+    /// Acceptances that became durable. A slow disk may finish them long after their indexes were executed.
+    accepted: u64,
     furthest: Index,
     /// Proposals that fill the gaps of new views. They may not be executed yet when all clients are done.
     gaps: u64,
@@ -44,6 +46,7 @@ impl World {
             stuck: self.stuck.len() as u64,
             ended: (self.records.len() - pending) as u64,
             executed: self.core_applied().map(|index| index.0).sum(),
+            accepted: self.outcome.counters.get(Counter::Accepted),
             furthest: self.core_applied().max().unwrap_or(Index::ZERO),
             gaps: self.outcome.counters.get(Counter::GapsFilled),
             last: nodes.map(|node| node.status().last).max().unwrap_or(Index::ZERO),
@@ -65,7 +68,7 @@ impl World {
         let nodes = self.processes.len() as u64;
         let beats = now.at.since(before.at).0 / self.scenario.cluster.options.heartbeat.0.max(1) + 1;
         // After a restart a member executes again what it had executed before.
-        let learned = now.executed.saturating_sub(before.executed);
+        let learned = now.executed.saturating_sub(before.executed).max(now.accepted.saturating_sub(before.accepted));
         let news = now.furthest.0.saturating_sub(before.furthest.0) + (now.ended - before.ended);
         let gaps = now.gaps.saturating_sub(before.gaps);
         let in_flight = now.last.0.saturating_sub(now.furthest.0);
