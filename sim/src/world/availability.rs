@@ -21,15 +21,17 @@
 //! time, because clients that repeat their requests can overload it for any length of time.
 
 use super::{Phase, World, client_driver::OPERATOR, coverage::has_lost_state, network::Arrivals, process::Impairment};
-use crate::{coverage::sometimes, oracle::Oracle, scenario::Scenario, simulation::AnyService};
+use crate::{coverage::sometimes, oracle::Oracle, outcome::Counter, scenario::Scenario, simulation::AnyService};
 use ios_core::{
     Node,
+    batch::Batch,
     configuration::Configuration,
-    ids::{ConnectionId, Epoch, NodeId, NodeSet, View},
-    message::{ClientRequest, ClientResponse, Refusal, RequestKey, Status},
+    ids::{ConnectionId, Digest, Epoch, NodeId, NodeSet, View},
+    message::{ClientRequest, ClientResponse, PeerMessage, Refusal, RequestKey, Status},
     options::{Delegate, Options},
     time::{Span, Time},
 };
+use std::collections::BTreeSet;
 
 /// A message has to arrive, and a disk to answer, within this part of an election timeout. The usual delays of
 /// generated scenarios are shorter.
@@ -47,6 +49,8 @@ const JUDGED: u64 = 4;
 pub(super) struct Availability {
     /// When the cluster is judged next.
     next: Time,
+    /// The large batches that members have received.
+    large: BTreeSet<Digest>,
     /// The latest epoch that a member has entered, and its configuration. Not set in the first epoch.
     changed: Option<(Epoch, Configuration)>,
     nodes: usize,
@@ -115,6 +119,7 @@ impl Availability {
     pub(super) fn reset(&mut self, nodes: u8) {
         self.nodes = usize::from(nodes);
         (self.next, self.office, self.changed) = (Time::ZERO, (None, Time::ZERO), None);
+        self.large.clear();
         self.disturbed.clear();
         self.disturbed.resize(self.nodes * self.nodes, Time::ZERO);
         self.members.clear();
@@ -156,6 +161,25 @@ impl Availability {
     /// The member sees bulk data move.
     pub(super) fn transferred(&mut self, id: NodeId, now: Time) {
         self.members[usize::from(id.0)].transferred = now;
+    }
+
+    /// A message with bulk data arrives.
+    pub(super) fn see_bulk(&mut self, message: &PeerMessage) {
+        let mut see = |batch: &Batch| self.large.extend(batch.is_large().then(|| batch.digest()));
+        match message {
+            PeerMessage::Accept { batch, .. } | PeerMessage::Delegate { batch, .. } => see(batch),
+            PeerMessage::Entries { entries, .. } | PeerMessage::Batches { batches: entries } => {
+                entries.iter().for_each(|(_, batch)| see(batch));
+            }
+            _ => {}
+        }
+    }
+
+    /// The member executes a batch. A large one is bulk data that has passed the disks.
+    pub(super) fn executed(&mut self, id: NodeId, digest: Digest, now: Time) {
+        if self.large.contains(&digest) {
+            self.transferred(id, now);
+        }
     }
 
     /// The member learns that the connection is closed.
@@ -248,20 +272,28 @@ impl World {
         let configuration = self.latest_configuration();
         let lease = configuration.lease().map_or(Span::ZERO, |lease| lease.duration);
         let options = &self.scenario.cluster.options;
-        let arriving = REPEATED.min(u64::from(self.scenario.network.queue));
-        let repeats = options.heartbeat.times(2).times(configuration.window() / arriving);
         let majority = configuration.members().len() / 2 + 1;
         let larger = configuration.quorums().smallest_phase2_quorum().saturating_sub(majority);
         let network = &self.scenario.network;
         let echoes = if network.late > 0 { network.late_by.1 } else { Span::ZERO };
-        options.election_timeout.times((4 + larger as u64) * 2) + lease + repeats + echoes
+        options.election_timeout.times((4 + larger as u64) * 2) + lease + self.repeats(configuration.window()) + echoes
+    }
+
+    /// How long a leader takes to repeat so many proposals. If a link's queue drops some repetitions, these back off
+    /// up to an election timeout.
+    fn repeats(&self, proposals: u64) -> Span {
+        let arriving = REPEATED.min(u64::from(self.scenario.network.queue));
+        let Options { heartbeat, election_timeout, .. } = self.scenario.cluster.options;
+        let interval = if arriving < REPEATED { election_timeout } else { heartbeat.times(2) };
+        interval.times(proposals / arriving)
     }
 
     /// How long a request may wait. The longest way is that of a quorum read at a follower: it waits for the end of a
     /// quorum round, for its own round, for the end of a question to the leader, and for its own question. Each is
     /// given up after an election timeout, at the next retry. At a leader, each delegate in turn may miss its time. And
     /// requests may queue: half an election timeout is enough to commit a whole window, and a batch may hold only one
-    /// request. The queue may have been longer when a request arrived than it is now.
+    /// request. The queue may have been longer when a request arrived than it is now. And the no-ops that end an
+    /// epoch are sent at once: if they are lost, requests wait until the last one is repeated.
     fn answer_bound(&self) -> Span {
         let Options { election_timeout, heartbeat, delegate, .. } = &self.scenario.cluster.options;
         let requests = self.availability.members.iter().flat_map(|service| &service.waiting);
@@ -270,7 +302,9 @@ impl World {
         let queue = Span(election_timeout.0 / 2).times(windows);
         let retry = heartbeat.times(2);
         let delegates = if let Delegate::Rotate(most) = delegate { u64::from(*most) } else { 1 };
-        (*election_timeout + retry).times(4).max(*election_timeout + retry.times(delegates + 1)) + queue
+        let may_end_epoch = self.outcome.counters.get(Counter::ChangesAsked) > 0;
+        let repeats = if may_end_epoch { self.repeats(self.latest_configuration().window()) } else { Span::ZERO };
+        (*election_timeout + retry).times(4).max(*election_timeout + retry.times(delegates + 1)) + repeats + queue
     }
 
     // ---- Rules.

@@ -146,8 +146,11 @@ impl World {
         }
         let received = match &item {
             Item::Deliver { from, message, .. } => {
-                if self.resources.are_finite && message_bytes(message) >= LARGE as u64 {
-                    self.availability.transferred(to, self.queue.now());
+                if message_bytes(message) >= LARGE as u64 {
+                    self.availability.see_bulk(message);
+                    if self.resources.are_finite {
+                        self.availability.transferred(to, self.queue.now());
+                    }
                 }
                 Some((Subject::of(message), Some(*from)))
             }
@@ -608,9 +611,13 @@ impl World {
             Note::Verified { peer, incarnation } => process.met[usize::from(peer.0)] = *incarnation,
             Note::SteppedDown { view, .. } if process.leading == Some(*view) => process.leading = None,
             Note::Accepted { view, index, .. } => self.budget.acknowledged(id, *view, *index),
-            Note::Applied { index, state_hash, .. }
-            | Note::SnapshotTaken { index, state_hash }
-            | Note::Installed { index, state_hash } => self.fold(index.0 ^ *state_hash),
+            Note::Applied { index, digest, state_hash, .. } => {
+                self.availability.executed(id, *digest, now);
+                self.fold(index.0 ^ *state_hash);
+            }
+            Note::SnapshotTaken { index, state_hash } | Note::Installed { index, state_hash } => {
+                self.fold(index.0 ^ *state_hash);
+            }
             _ => {}
         }
         event.is_none_or(|event| self.trigger(&event, false))
