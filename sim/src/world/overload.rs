@@ -44,6 +44,8 @@ const RESUMES: u64 = 10;
 /// Election timeouts of work that a leader may queue under steady overload: `DELAY_MAX` of the core, at a rate that
 /// it may overestimate by a factor of two, because it measures whole batches and may have only two in flight.
 const QUEUED: u64 = 8;
+/// While a learner catches up, writes get one part in this many of the bottleneck: `Pace` of the core.
+const SHARE_BESIDE_LEARNER: u64 = 3;
 /// Smaller frames and requests are repeated freely, and are not counted.
 const LARGE: u64 = ios_core::batch::LARGE as u64;
 /// A link may carry each request this many times: in a proposal, in a fetch, and in a snapshot.
@@ -62,6 +64,8 @@ pub(super) struct Overload {
     office: Option<(View, Time)>,
     /// When a resource last became narrow or wide.
     changed: Option<Time>,
+    /// When each snapshot began that a member is writing.
+    snapshots: BTreeMap<NodeId, Time>,
     /// The latest load: its end, its rate and the size of its values.
     load: (Time, u64, u64),
     /// Bytes of the writes of loads that have begun, that have ended, and that a leader executed while their
@@ -249,13 +253,13 @@ impl World {
             Note::WindowOpened { view, .. } => {
                 return (self.overload.office, self.overload.stretch) = (Some((*view, self.now())), None);
             }
-            // A leader whose disk alone is narrow makes way for a member with a faster one.
-            Note::SteppedDown { why: StepDown::DiskStalled, .. }
-                if self.processes[usize::from(id.0)].impairment.throughput > 0
-                    || self.overload.changed.is_some_and(|at| self.now() < at + self.timeouts(RAMP)) =>
-            {
-                return self.see_stop();
+            Note::SnapshotBegun { .. } => {
+                self.overload.snapshots.insert(id, self.now());
+                return;
             }
+            Note::SnapshotTaken { .. } => return self.overload.snapshots.retain(|member, _| *member != id),
+            // A leader whose disk alone is narrow makes way for a member with a faster one.
+            Note::SteppedDown { why: StepDown::DiskStalled, .. } if self.is_disk_behind(id) => return self.see_stop(),
             Note::Candidate { view } | Note::SteppedDown { view, why: StepDown::NoQuorum | StepDown::DiskStalled } => {
                 view
             }
@@ -267,6 +271,14 @@ impl World {
         if self.overload.office.is_some_and(is_settled) {
             self.judge_loss(|| format!("its leader ({id} reports \"{note}\")"));
         }
+    }
+
+    /// Whether a member's disk is narrow, or still has work from such a time: its queue, or a snapshot.
+    fn is_disk_behind(&self, id: NodeId) -> bool {
+        let Overload { changed, snapshots, .. } = &self.overload;
+        let has_work =
+            |at| self.now() < at + self.timeouts(RAMP) || snapshots.get(&id).is_some_and(|began| *began < at);
+        self.processes[usize::from(id.0)].impairment.throughput > 0 || changed.is_some_and(has_work)
     }
 
     /// The cluster loses something that load must not cost it.
@@ -383,9 +395,10 @@ impl World {
         if now <= stretch.from {
             return *stretch = new(stretch.from);
         }
-        stretch.capacity += bytes_in(interval, rate);
+        let node = self.processes[usize::from(leader.0)].node.as_ref();
+        let has_learner = node.is_some_and(|node| !node.roster().learners.is_empty());
+        stretch.capacity += bytes_in(interval, rate) / if has_learner { SHARE_BESIDE_LEARNER } else { 1 };
         if now >= stretch.from + Span(measured.0 / 2) {
-            let node = self.processes[usize::from(leader.0)].node.as_ref();
             stretch.standing = stretch.standing.min(node.map_or(0, |node| node.queued_bytes() as u64));
         }
         if now < stretch.from + measured {
