@@ -342,7 +342,7 @@ pub enum ClientResponse<P = Bytes> {
     /// The response to `Inquire`. With the tag [`ANNOUNCEMENT`], it reports that a long request is still arriving.
     Progress {
         request: RequestKey,
-        /// Whether it is a write that is queued or proposed.
+        /// Whether it is a write or a registration that is queued or proposed.
         is_pending: bool,
     },
 }

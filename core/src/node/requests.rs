@@ -41,7 +41,8 @@ impl<S: Service> Node<S> {
         let mut deadline = Time::NEVER;
         let (request, work) = match request {
             ClientRequest::Inquire { request } => {
-                return reply(out, ClientResponse::Progress { request, is_pending: self.replica.is_pending(request) });
+                let is_pending = self.replica.is_pending(connection, request);
+                return reply(out, ClientResponse::Progress { request, is_pending });
             }
             ClientRequest::Hello { tag } => {
                 let (node, leader) = (self.config.node, self.replica.leader());

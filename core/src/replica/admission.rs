@@ -27,7 +27,7 @@ use crate::{
     send_window::{SendWindow, WINDOW_MIN},
     time::{Span, Time},
 };
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 
 /// No more commands are queued beyond this many bytes: the limit on their number alone would not bound memory.
@@ -170,6 +170,10 @@ pub(super) struct Backlog {
     last_number: u64,
     /// The number of each write, from its arrival until [`Backlog::finish`].
     writes: BTreeMap<RequestKey, u64>,
+    /// The same for registrations of this node's clients. Each repetition would open another session.
+    registrations: BTreeSet<(ConnectionId, RequestKey)>,
+    /// Until then the queue counts as standing even if it has drained, because refused commands come back together.
+    overloaded_until: Time,
     /// Bytes in `urgent`, by connection. A follower has limited its own clients.
     shares: BTreeMap<ConnectionId, usize>,
     window: SendWindow,
@@ -187,6 +191,8 @@ impl Backlog {
             bytes: 0,
             last_number: 0,
             writes: BTreeMap::new(),
+            registrations: BTreeSet::new(),
+            overloaded_until: Time::ZERO,
             shares: BTreeMap::new(),
             window: SendWindow::new(target, options.election_timeout, WINDOW_MAX),
             urgent_flights: VecDeque::new(),
@@ -227,6 +233,11 @@ impl Backlog {
         self.writes.contains_key(&write)
     }
 
+    /// Whether a write or a registration of this client is queued here, or has left and is not finished.
+    pub(super) fn is_pending(&self, connection: ConnectionId, request: RequestKey) -> bool {
+        self.has(request) || self.registrations.contains(&(connection, request))
+    }
+
     /// Gives the place of a queued write to a later attempt. Returns the waiter of the earlier one, if it is queued.
     pub(super) fn take_over(&mut self, write: RequestKey, request: &Request) -> Option<Waiter> {
         let number = *self.writes.get(&write)?;
@@ -245,6 +256,9 @@ impl Backlog {
         request.is_urgent = (request.is_urgent || self.lets_pass(turn.now, size))
             && connection.and_then(|connection| self.shares.get(&connection)).is_none_or(|used| *used < URGENT_SHARE);
         if let Some(retry_after) = self.excess(turn.now, options, others, &request) {
+            if self.is_standing(turn.now) {
+                self.overloaded_until = turn.now + options.election_timeout.times(DELAY_MAX);
+            }
             return shed(turn, request.waiter, retry_after);
         }
         if let Command::Request { payload, .. } = &mut request.command
@@ -258,6 +272,10 @@ impl Backlog {
         self.bytes += size;
         if let Some(write) = request.waiter.write() {
             self.writes.insert(write, self.last_number);
+        } else if let (Command::Register, Waiter::Client { connection, request, .. }) =
+            (&request.command, request.waiter)
+        {
+            self.registrations.insert((connection, request));
         }
         let share = connection.filter(|_| request.is_urgent);
         if let Some(connection) = share {
@@ -284,7 +302,8 @@ impl Backlog {
             true => self.urgent.len() >= options.queue_max || self.bytes >= QUEUE_BYTES_MAX + QUEUE_BYTES_MAX / 16,
             false => self.len() + others >= options.queue_max || self.bytes >= QUEUE_BYTES_MAX,
         };
-        if request.is_urgent || !self.is_standing(now) {
+        let is_overloaded = self.is_standing(now) || now < self.overloaded_until && !self.ordinary.is_empty();
+        if request.is_urgent || !is_overloaded {
             return is_full.then_some(Span::ZERO);
         }
         let (longest, bound) = (options.election_timeout.times(DELAY_MAX), request.delay_max(now, options));
@@ -401,6 +420,8 @@ impl Backlog {
     pub(super) fn finish(&mut self, waiter: &Waiter) {
         if let Some(write) = waiter.write() {
             self.writes.remove(&write);
+        } else if let Waiter::Client { connection, request, .. } = *waiter {
+            self.registrations.remove(&(connection, request));
         }
     }
 

@@ -81,7 +81,7 @@ mod window;
 use crate::{
     batch::Batch,
     configuration::{Configuration, ConfigurationHistory, Stretch},
-    ids::{ClusterId, Incarnation, Index, NodeId, NodeSet, View},
+    ids::{ClusterId, ConnectionId, Incarnation, Index, NodeId, NodeSet, View},
     interface::{Fault, Ignored, Note, StepDown},
     journal::{Record, Recovered, Ticket},
     level,
@@ -466,9 +466,9 @@ impl Replica {
         self.requests.backlog.bytes() + self.forwards.backlog.bytes()
     }
 
-    /// Whether a write is queued, proposed or forwarded here, so that an answer will follow.
-    pub fn is_pending(&self, request: RequestKey) -> bool {
-        self.requests.backlog.has(request) || self.forwards.backlog.has(request)
+    /// Whether a write or a registration is queued, proposed or forwarded here, so that an answer will follow.
+    pub fn is_pending(&self, connection: ConnectionId, request: RequestKey) -> bool {
+        [&self.requests.backlog, &self.forwards.backlog].iter().any(|backlog| backlog.is_pending(connection, request))
     }
 
     /// Whether the log is incomplete: recovery could not identify every lost record, and repair is not finished.
