@@ -59,9 +59,9 @@ impl World {
             let Status { commit_index, applied, sessions, unknown, log_incomplete, .. } = node.status();
             let common = *first.get_or_insert(commit_index);
             // A repair may need new entries. A leader proposes them only for a member that it hears and that votes.
-            let is_cut_off = self.resolve(Target::Leader, None).is_some_and(|leader| {
-                self.network.is_blocked(leader.0, id.0) || self.network.is_blocked(id.0, leader.0)
-            });
+            let is_cut = |from, to| self.network.is_blocked(from, to) || self.network.is_clogged(from, to);
+            let leader = self.resolve(Target::Leader, None);
+            let is_cut_off = leader.is_some_and(|leader| is_cut(leader.0, id.0) || is_cut(id.0, leader.0));
             let why = if !is_cut_off && log_incomplete && node.votes() {
                 "has an incomplete log".to_string()
             } else if !is_cut_off && unknown > 0 {
