@@ -29,6 +29,9 @@ use crate::{
 };
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
+use core::fmt;
+use hashbrown::HashTable;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// No more commands are queued beyond this many bytes: the limit on their number alone would not bound memory.
 pub const QUEUE_BYTES_MAX: usize = 64 << 20;
@@ -160,6 +163,45 @@ impl Room {
     }
 }
 
+/// A number for each of some requests. It has no iterator, so the order of its table cannot leak.
+#[derive(Clone, Default)]
+struct Numbers(HashTable<(RequestKey, u64)>);
+
+/// Prints in the order of the keys, because the explorer compares states by this text.
+impl fmt::Debug for Numbers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_map().entries(self.0.iter().copied().collect::<BTreeMap<_, _>>()).finish()
+    }
+}
+
+impl Numbers {
+    #[inline]
+    fn hash(key: RequestKey) -> u64 {
+        let (number, seed) = match key {
+            RequestKey::Tag(tag) => (tag, 0),
+            RequestKey::Write(session, sequence) => (sequence.0, (session.index.0 << 16) ^ u64::from(session.position)),
+        };
+        xxh3_64_with_seed(&number.to_le_bytes(), seed)
+    }
+
+    #[inline]
+    fn get(&self, key: RequestKey) -> Option<u64> {
+        self.0.find(Self::hash(key), |it| it.0 == key).map(|it| it.1)
+    }
+
+    #[inline]
+    fn insert(&mut self, key: RequestKey, number: u64) {
+        self.0.entry(Self::hash(key), |it| it.0 == key, |it| Self::hash(it.0)).insert((key, number));
+    }
+
+    #[inline]
+    fn remove(&mut self, key: RequestKey) {
+        if let Ok(entry) = self.0.find_entry(Self::hash(key), |it| it.0 == key) {
+            entry.remove();
+        }
+    }
+}
+
 /// Commands that have not left this node.
 #[derive(Clone, Debug)]
 pub(super) struct Backlog {
@@ -169,7 +211,7 @@ pub(super) struct Backlog {
     bytes: usize,
     last_number: u64,
     /// The number of each write, from its arrival until [`Backlog::finish`].
-    writes: BTreeMap<RequestKey, u64>,
+    writes: Numbers,
     /// The same for registrations of this node's clients. Each repetition would open another session.
     registrations: BTreeSet<(ConnectionId, RequestKey)>,
     /// Until then the queue counts as standing even if it has drained, because refused commands come back together.
@@ -190,7 +232,7 @@ impl Backlog {
             ordinary: VecDeque::new(),
             bytes: 0,
             last_number: 0,
-            writes: BTreeMap::new(),
+            writes: Numbers::default(),
             registrations: BTreeSet::new(),
             overloaded_until: Time::ZERO,
             shares: BTreeMap::new(),
@@ -230,7 +272,7 @@ impl Backlog {
     /// Whether a write is queued here, or has left and is not finished.
     #[inline]
     pub(super) fn has(&self, write: RequestKey) -> bool {
-        self.writes.contains_key(&write)
+        self.writes.get(write).is_some()
     }
 
     /// Whether a write or a registration of this client is queued here, or has left and is not finished.
@@ -240,7 +282,7 @@ impl Backlog {
 
     /// Gives the place of a queued write to a later attempt. Returns the waiter of the earlier one, if it is queued.
     pub(super) fn take_over(&mut self, write: RequestKey, request: &Request) -> Option<Waiter> {
-        let number = *self.writes.get(&write)?;
+        let number = self.writes.get(write)?;
         let queued = [&mut self.urgent, &mut self.ordinary].into_iter().find_map(|queue| {
             let place = queue.binary_search_by_key(&number, |queued| queued.number).ok()?;
             queue.get_mut(place)
@@ -262,7 +304,7 @@ impl Backlog {
             return shed(turn, request.waiter, retry_after);
         }
         if let Command::Request { payload, .. } = &mut request.command
-            && self.len() >= options.max_batch
+            && self.is_standing(turn.now)
             && size < WINDOW_MIN as usize
         {
             // It will wait, and must not keep the whole buffer in which it was received.
@@ -419,7 +461,7 @@ impl Backlog {
     #[inline]
     pub(super) fn finish(&mut self, waiter: &Waiter) {
         if let Some(write) = waiter.write() {
-            self.writes.remove(&write);
+            self.writes.remove(write);
         } else if let Waiter::Client { connection, request, .. } = *waiter {
             self.registrations.remove(&(connection, request));
         }
