@@ -1,6 +1,6 @@
 //! Flow control in bytes: a send window that follows the measured rate of a bottleneck.
 //!
-//! The sender reports what it sends and what is acknowledged. From the delay between the two, the window finds the
+//! The sender reports each flight and its acknowledgement. From the delay between the two, the window finds the
 //! bytes in flight that keep the bottleneck busy and its queue short, as BBR does for TCP. It does not know what the
 //! bottleneck is, so the same code serves a link, a follower, and the whole path of a commit.
 //!

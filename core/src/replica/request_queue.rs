@@ -253,7 +253,7 @@ impl RequestQueue {
         }
     }
 
-    /// Refuses the first `count` proposed commands. A follower knows their index, and sees what is committed there.
+    /// Refuses the first `count` proposed commands. A follower knows their index, and sees the batch committed there.
     fn give_up(&mut self, turn: &mut Turn, count: usize, leader: Option<NodeId>) {
         for waiter in self.waiters.drain(..count) {
             self.backlog.finish(&waiter);
