@@ -20,7 +20,7 @@ use clap::{
     parser::ValueSource,
 };
 use clap_complete::Shell;
-use ios_core::{ids::NodeId, message::ReadMode, spelling::nearest, time::Span};
+use ios_core::{ids::NodeId, message::ReadMode, spelling::nearest, time::Span, units};
 use runtime::disk::Persistence;
 use std::{ffi::OsString, path::PathBuf};
 
@@ -159,7 +159,7 @@ pub struct Global {
     /// Print answers in this format
     #[arg(short, long, global = true, value_name = "FORMAT", env = "IOS_OUTPUT")]
     pub output: Option<Format>,
-    /// Wait at most this long for an outcome
+    /// Wait at most this long for an outcome, such as 500ms, 30s or 5m
     #[arg(long, global = true, value_name = "TIME", default_value = "5s", value_parser = span, env = "IOS_TIMEOUT")]
     pub timeout: Span,
     /// Choose the members that may answer a read: leader, participant (any member with `participant_read = true`), or
@@ -439,8 +439,7 @@ pub struct Measure {
     #[arg(value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
     pub count: u64,
     /// Bytes per write
-    #[arg(long, value_name = "BYTES", default_value_t = 64)]
-    #[arg(value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    #[arg(long, value_name = "BYTES", default_value_t = 64, value_parser = size::<1, 1_000_000>)]
     pub size: u32,
 }
 
@@ -490,29 +489,37 @@ fn read_mode(text: &str) -> Result<ReadMode, String> {
     named.ok_or_else(|| "choose leader, participant or stale".to_owned())
 }
 
+/// Parses a duration, which may be zero. A number alone counts seconds.
+pub fn span_or_zero(text: &str) -> Result<Span, String> {
+    units::duration_or_seconds(text).map_err(|error| error.to_string())
+}
+
+/// Like [`span_or_zero`], but zero is an error.
 pub fn span(text: &str) -> Result<Span, String> {
-    match text.parse() {
-        Ok(Span::ZERO) => Err("must be longer than zero".to_owned()),
-        Ok(span) => Ok(span),
-        Err(error) => Err(error.to_string()),
+    match span_or_zero(text)? {
+        Span::ZERO => Err("must be longer than zero".to_owned()),
+        span => Ok(span),
     }
 }
 
-/// The longest duration of a [`long_span`].
-const LONG_SPAN_MAX: Span = Span::secs(100 * 365 * 24 * 3600);
+/// Parses an option that counts whole units of time, such as `--seconds`. It takes a duration too.
+pub fn count_of<const MIN: u32, const MAX: u32>(unit: Span, text: &str) -> Result<u32, String> {
+    let span = text.parse().map(|count| unit.times(count)).or_else(|_| units::duration(text));
+    let span = span.map_err(|error| error.to_string())?;
+    let count = u32::try_from(span.0 / unit.0).ok().filter(|count| (MIN..=MAX).contains(count));
+    let (min, max) = (unit.times(MIN.into()), unit.times(MAX.into()));
+    count.filter(|_| span.0.is_multiple_of(unit.0)).ok_or(format!("must be from {min} to {max}, in steps of {unit}"))
+}
 
-/// Parses a duration that may also be given in minutes, hours or days.
-pub fn long_span(text: &str) -> Result<Span, String> {
-    let units = [("m", 60), ("h", 3600), ("d", 24 * 3600)];
-    let in_unit = |(unit, seconds)| {
-        let number: u64 = text.strip_suffix(unit)?.parse().ok()?;
-        number.checked_mul(seconds)?.checked_mul(1_000_000_000).map(Span)
-    };
-    match units.into_iter().find_map(in_unit).or_else(|| text.parse().ok()) {
-        Some(Span::ZERO) => Err("must be longer than zero".to_owned()),
-        Some(span) if span <= LONG_SPAN_MAX => Ok(span),
-        _ => Err("a length of time is a whole number and a unit, such as 90s, 5m, 1h or 7d".to_owned()),
-    }
+pub fn seconds<const MAX: u32>(text: &str) -> Result<u32, String> {
+    count_of::<1, MAX>(Span::secs(1), text)
+}
+
+/// Parses a size, such as `4096` or `4KiB`.
+pub fn size<const MIN: u32, const MAX: u32>(text: &str) -> Result<u32, String> {
+    let bytes = units::size(text).map_err(|error| error.to_string())?;
+    let bytes = u32::try_from(bytes).ok().filter(|bytes| (MIN..=MAX).contains(bytes));
+    bytes.ok_or_else(|| format!("must be from {MIN} to {MAX} bytes"))
 }
 
 #[cfg(test)]

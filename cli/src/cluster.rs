@@ -12,6 +12,7 @@ use ios_core::{
     level,
     membership::{Edit, EditError, Setting},
     message::{ClientRequest, ClientResponse, InForce},
+    units::{duration, size},
 };
 use runtime::client::{ChangeError, Changed, Operator, ask};
 use std::{fmt::Display, str::FromStr};
@@ -25,8 +26,8 @@ pub enum Cluster {
     #[command(before_help = "Examples:\n  ios cluster set quorum=all-in\n  \
                              ios cluster set window=128 lease=300ms/500ppm\n  ios cluster set lease=off")]
     Set {
-        /// quorum=SYSTEM, window=N, lease=DURATION/ERROR or off, session_ttl=DURATION (only longer), history_bytes=N,
-        /// index_exclusivity=true|false or implicit_commit=true|false
+        /// quorum=SYSTEM, window=N, lease=DURATION/ERROR or off, session_ttl=DURATION (only longer),
+        /// history_bytes=SIZE, index_exclusivity=true|false or implicit_commit=true|false
         #[arg(required = true, value_name = "SETTING=VALUE", value_parser = setting)]
         settings: Vec<Setting>,
     },
@@ -41,13 +42,14 @@ fn setting(text: &str) -> Result<Setting, String> {
     fn read<T: FromStr<Err: Display>>(value: &str) -> Result<T, String> {
         value.parse().map_err(|error: T::Err| error.to_string())
     }
-    match text.split_once('=') {
+    // `ios config show` prints settings with spaces and quotes.
+    match text.split_once('=').map(|(key, value)| (key.trim(), value.trim().trim_matches('"'))) {
         Some(("quorum", value)) => read(value).map(Setting::Quorum),
         Some(("window", value)) => read(value).map(Setting::Window),
         Some(("lease", "off")) => Ok(Setting::Lease(None)),
         Some(("lease", value)) => read(value).map(|lease| Setting::Lease(Some(lease))),
-        Some(("session_ttl", value)) => read(value).map(Setting::SessionTtl),
-        Some(("history_bytes", value)) => read(value).map(Setting::HistoryBytes),
+        Some(("session_ttl", value)) => duration(value).map(Setting::SessionTtl).map_err(|error| error.to_string()),
+        Some(("history_bytes", value)) => size(value).map(Setting::HistoryBytes).map_err(|error| error.to_string()),
         Some(("index_exclusivity", value)) => read(value).map(Setting::IndexExclusivity),
         Some(("implicit_commit", value)) => read(value).map(Setting::ImplicitCommit),
         Some((key, _)) => Err(format!(

@@ -100,7 +100,7 @@ impl FromStr for Lease {
     fn from_str(text: &str) -> Result<Self, NoLease> {
         let parts = text.strip_suffix("ppm").and_then(|text| text.split_once('/'));
         let lease = parts.and_then(|(duration, ppm)| {
-            Some(Lease { duration: duration.parse().ok()?, clock_error_ppm: ppm.parse().ok()? })
+            Some(Lease { duration: crate::units::duration(duration).ok()?, clock_error_ppm: ppm.parse().ok()? })
         });
         lease.ok_or_else(|| NoLease(text.to_string()))
     }

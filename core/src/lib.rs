@@ -91,6 +91,7 @@ pub mod service;
 pub mod spelling;
 mod text;
 pub mod time;
+pub mod units;
 pub mod wire;
 
 pub use node::{Node, OpenError};

@@ -55,5 +55,5 @@ pub fn draw(args: &DiagramArgs) -> Result<String, String> {
 }
 
 fn time(text: &str) -> Result<u64, String> {
-    text.parse().map(|span: Span| span.0).map_err(|error: ios_core::time::BadSpan| error.to_string())
+    ios_core::units::duration(text).map(|span: Span| span.0).map_err(|error| error.to_string())
 }

@@ -130,5 +130,5 @@ fn mode(text: &str) -> Result<Mode, String> {
 }
 
 fn span(text: &str) -> Result<Span, String> {
-    text.parse().map_err(|error: ios_core::time::BadSpan| error.to_string())
+    ios_core::units::duration(text).map_err(|error| error.to_string())
 }

@@ -48,6 +48,40 @@ fn a_mistyped_option_is_not_taken_for_a_key_or_value() {
 }
 
 #[test]
+fn every_duration_and_size_takes_units() {
+    for (line, plain) in [
+        ("ios --timeout 5m count", "ios --timeout 300s count"),
+        ("ios lease grant 60", "ios lease grant 60s"),
+        ("ios lease grant 1h30m", "ios lease grant 5400s"),
+        ("ios lock x --ttl 10 --wait 1d -- true", "ios lock x --ttl 10s --wait 86400s -- true"),
+        ("ios backup f --every 1.5h", "ios backup f --every 5400s"),
+        ("ios cluster set session_ttl=5m history_bytes=1KiB", "ios cluster set session_ttl=300s history_bytes=1024"),
+        ("ios cluster set lease=\"1m/500ppm\"", "ios cluster set lease=60s/500ppm"),
+        ("ios bench disk --size 4KiB", "ios bench disk --size 4096"),
+        ("ios bench run --value-size 1kB --seconds 1m", "ios bench run --value-size 1000 --seconds 60"),
+        ("ios bench run --interval 2s --warm-up 0", "ios bench run --interval 2000 --warm-up 0s"),
+        ("ios bench overload --value-size 1MB --seconds 9s", "ios bench overload --value-size 1000000 --seconds 9"),
+    ] {
+        assert_same(line, plain);
+    }
+    for (line, advice) in [
+        ("ios --timeout 0 count", "longer than zero"),
+        ("ios lease grant 5M", "such as 500ms, 90s, 5m"),
+        ("ios cluster set session_ttl=60", "a number and a unit"),
+        ("ios bench disk --size 1GB", "from 1 to 1000000 bytes"),
+        ("ios bench run --seconds 1500ms", "in steps of 1s"),
+    ] {
+        let error = parse(line).unwrap_err();
+        assert!(error.contains(advice), "{line}: {error}");
+    }
+}
+
+fn assert_same(line: &str, other: &str) {
+    let meaning = |line| format!("{:?}", parse(line).unwrap_or_else(|error| panic!("{line}: {error}")));
+    assert_eq!(meaning(line), meaning(other), "{line}");
+}
+
+#[test]
 fn the_last_output_format_counts_and_is_refused_where_there_is_none() {
     let format = |line| parse(line).map(|arguments| arguments.global.output);
     for (line, expected) in [

@@ -1,6 +1,6 @@
 //! The options of `ios backup` and `ios restore`.
 
-use crate::arguments::{MemberArguments, long_span};
+use crate::arguments::{MemberArguments, span};
 use clap::{Args, Subcommand, value_parser};
 use ios_core::time::Span;
 use std::path::PathBuf;
@@ -15,7 +15,7 @@ pub struct Backup {
     #[arg(long)]
     pub stale: bool,
     /// Go on, and take another backup after each such time, as a new file with its date in the name
-    #[arg(long, value_name = "TIME", value_parser = long_span)]
+    #[arg(long, value_name = "TIME", value_parser = span)]
     pub every: Option<Span>,
     /// Write a new file with its date in the name, then delete the oldest of these files but N
     #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..))]

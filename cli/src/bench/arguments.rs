@@ -1,5 +1,6 @@
 //! The options of `ios bench run` and `ios bench sweep`.
 
+use crate::arguments::{count_of, seconds, size, span_or_zero};
 use clap::Args;
 use ios_core::time::Span;
 use std::path::PathBuf;
@@ -57,23 +58,23 @@ pub struct Load {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
     pub keys: Option<u64>,
     /// Size of a key in bytes [default: 16]
-    #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u32).range(1..=4096))]
+    #[arg(long, value_name = "BYTES", value_parser = size::<1, 4096>)]
     pub key_size: Option<u32>,
     /// Size of a value in bytes [default: 64]
-    #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u32).range(0..=1_048_576))]
+    #[arg(long, value_name = "BYTES", value_parser = size::<0, 1_048_576>)]
     pub value_size: Option<u32>,
     /// Milliseconds that a client waits between an answer and its next request [default: 0]
-    #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u32).range(0..=3_600_000))]
+    #[arg(long, value_name = "MS", value_parser = |text: &str| count_of::<0, 3_600_000>(Span::millis(1), text))]
     pub interval: Option<u32>,
     /// Seconds to measure [default: 6, unless a number of requests is given]
     #[arg(long, value_name = "S", conflicts_with = "requests")]
-    #[arg(value_parser = clap::value_parser!(u32).range(1..=86_400))]
+    #[arg(value_parser = seconds::<86_400>)]
     pub seconds: Option<u32>,
     /// Number of requests to measure, for all clients together
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub requests: Option<u64>,
     /// Time to run before measuring, such as 500ms; 0s for no warm-up
-    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = warm_up)]
+    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = span_or_zero)]
     pub warm_up: Span,
     /// Number of connections to the leader, shared by all clients
     #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=1024))]
@@ -87,8 +88,4 @@ pub struct Load {
     /// Directory for the data of the temporary cluster; a subdirectory is created and removed
     #[arg(long, value_name = "DIR", default_value = ".")]
     pub data: PathBuf,
-}
-
-fn warm_up(text: &str) -> Result<Span, String> {
-    text.parse().map_err(|error| format!("{error}"))
 }

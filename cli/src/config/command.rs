@@ -291,7 +291,7 @@ mod tests {
         assert_eq!(
             refused("IOS_TIMING_HEARTBEAT", "soon"),
             "IOS_TIMING_HEARTBEAT: heartbeat in [timing] must be a duration in quotes, such as \"50ms\": \
-             \"soon\": a length of time is a whole number and a unit, such as 50ms; units are s, ms, us, ns"
+             \"soon\": a duration is a number and a unit, such as 500ms, 90s, 5m, 1h30m or 1d"
         );
     }
 

@@ -7,7 +7,7 @@
 //! An environment variable `IOS_<SECTION>_<KEY>` overrides the document. It holds a TOML value; quotes around a string
 //! may be left out.
 
-use super::values::TomlValue;
+use super::values::{Size, TomlValue};
 use ios_core::spelling::nearest;
 use std::{borrow::Cow, cell::RefCell, fmt};
 use toml::{
@@ -204,6 +204,15 @@ impl<'d> Section<'d> {
         let resolved = target.write().map(|value| ResolvedSetting { section, table_line, key, value, origin });
         self.document.settings.borrow_mut().extend(resolved);
         Ok(())
+    }
+
+    /// Like [`Self::set`], for a number of bytes, which may have a unit.
+    pub fn set_size<T>(&mut self, key: &'static str, target: &mut T) -> Result<(), ConfigError>
+    where
+        T: TomlValue + TryFrom<u64> + Copy,
+    {
+        let mut size = Size(*target);
+        self.set(key, &mut size).map(|()| *target = size.0)
     }
 
     /// The environment variable that overrides `key`. Items of a list of tables have no variables.

@@ -273,7 +273,7 @@ fn read_cluster(
     section.set("lease", &mut lease)?;
     draft.lease = lease.0;
     section.set("session_ttl", &mut draft.session_ttl)?;
-    section.set("history_bytes", &mut draft.history_bytes)?;
+    section.set_size("history_bytes", &mut draft.history_bytes)?;
     section.set("application", application)?;
     draft.application = application.name().to_owned();
     section.finish()
@@ -300,16 +300,16 @@ fn read_node(
     section.set("participant", &mut options.participant)?;
     section.set("participant_read", &mut options.participant_read)?;
     section.set("max_batch", &mut options.max_batch)?;
-    section.set("max_batch_bytes", &mut options.max_batch_bytes)?;
+    section.set_size("max_batch_bytes", &mut options.max_batch_bytes)?;
     section.set("batch_interval", &mut options.batch_interval)?;
     section.set("queue_max", &mut options.queue_max)?;
     section.set("reads_max", &mut options.reads_max)?;
     section.set("slow_request", &mut options.slow_request)?;
     section.set("snapshot_interval", &mut options.snapshot_interval)?;
-    section.set("snapshot_growth", &mut options.snapshot_growth)?;
+    section.set_size("snapshot_growth", &mut options.snapshot_growth)?;
     section.set("length", &mut options.length)?;
-    section.set("length_bytes", &mut options.length_bytes)?;
-    section.set("snapshot_block", &mut options.snapshot_block)?;
+    section.set_size("length_bytes", &mut options.length_bytes)?;
+    section.set_size("snapshot_block", &mut options.snapshot_block)?;
     section.set("level", &mut options.level)?;
     section.finish()?;
     Ok(ClientLimits { connections: connections.0, memory: memory.0, idle })
@@ -352,7 +352,7 @@ fn read_journal(
 ) -> Result<(), ConfigError> {
     section.set("persistence", persistence)?;
     let journal = &mut options.journal;
-    section.set("segment_bytes", &mut journal.segment_bytes)?;
+    section.set_size("segment_bytes", &mut journal.segment_bytes)?;
     section.set("segment_records", &mut journal.segment_records)?;
     section.set("seal", &mut journal.seal)?;
     section.set("seal_idle", &mut journal.seal_idle)?;

@@ -95,7 +95,7 @@ fn demands(section: &str, key: &str) -> String {
     let bounds = extremes.into_iter().filter_map(demand).filter(|bound| !bound.starts_with(&kind));
     let mut bounds: Vec<String> = bounds.collect();
     bounds.dedup();
-    let is_plain = kind.starts_with("a whole number") || kind.starts_with("a duration");
+    let is_plain = ["a whole number", "a duration", "a size"].iter().any(|plain| kind.starts_with(plain));
     if bounds.is_empty() || !is_plain {
         bounds.insert(0, kind);
     }

@@ -286,9 +286,9 @@ fn values_out_of_range_are_refused_with_their_line() {
         expect![[r#"ios.toml:2: session_ttl in [cluster] must be a duration in quotes, such as "50ms""#]],
     );
     check_with_members(
-        "[timing]\nheartbeat = \"400ms\"\nelection_timeout = \"0.5s\"",
+        "[timing]\nheartbeat = \"400ms\"\nelection_timeout = \"500\"",
         expect![[
-            r#"ios.toml:3: election_timeout in [timing] must be a duration in quotes, such as "50ms": "0.5s": a length of time is a whole number and a unit, such as 50ms; units are s, ms, us, ns"#
+            r#"ios.toml:3: election_timeout in [timing] must be a duration in quotes, such as "50ms": "500": a duration is a number and a unit, such as 500ms, 90s, 5m, 1h30m or 1d"#
         ]],
     );
     check_with_members(
@@ -317,6 +317,38 @@ fn values_out_of_range_are_refused_with_their_line() {
     );
     check_with_members("cluster = 3", expect!["ios.toml:1: cluster must be a table: [cluster]"]);
     check_with_members("[cluster\n", expect!["ios.toml:1: unclosed table, expected `]`"]);
+}
+
+#[test]
+fn every_duration_and_size_takes_units_in_the_file_and_in_a_variable() {
+    for (section, key, written, shown) in [
+        ("cluster", "session_ttl", "5m", "\"300s\""),
+        ("cluster", "lease", "0.3s/500ppm", "\"300ms/500ppm\""),
+        ("cluster", "history_bytes", "16MB", "16000000"),
+        ("node", "replace_after", "1h30m", "\"5400s\""),
+        ("node", "clients_idle", "1d", "\"86400s\""),
+        ("node", "clients_memory", "4 MiB", "4194304"),
+        ("node", "max_state_bytes", "2GiB", "2147483648"),
+        ("node", "max_batch_bytes", "1MB", "1000000"),
+        ("node", "snapshot_growth", "1Gi", "1073741824"),
+        ("node", "length_bytes", "1.5GB", "1500000000"),
+        ("node", "snapshot_block", "64KiB", "65536"),
+        ("timing", "election_timeout", "1.5s", "\"1500ms\""),
+        ("journal", "segment_bytes", "128MiB", "134217728"),
+    ] {
+        let variable = (format!("IOS_{section}_{key}").to_uppercase(), written.to_owned());
+        let file = format!("[{section}]\n{key} = \"{written}\"{MEMBERS}");
+        for (text, variables) in [(file.as_str(), vec![]), (MEMBERS, vec![variable])] {
+            let (_, settings) = ClusterFile::parse_with("ios.toml", text, &variables).unwrap();
+            assert_eq!(settings.iter().find(|setting| setting.key == key).unwrap().value, shown, "{key}");
+        }
+    }
+    check_with_members(
+        "[node]\nsnapshot_block = \"4GiB\"",
+        expect![[
+            r#"ios.toml:2: snapshot_block in [node] must be a size, such as 4096 or "16MB": "4GiB" is out of range"#
+        ]],
+    );
 }
 
 #[test]

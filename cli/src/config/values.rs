@@ -6,6 +6,7 @@ use ios_core::{
     quorum::QuorumSpec,
     service::{Application, application::UnknownApplication},
     time::Span,
+    units,
 };
 use runtime::disk::Persistence;
 use std::{fmt, path::PathBuf};
@@ -88,10 +89,25 @@ impl TomlValue for Span {
     const EXPECTED: &'static str = "a duration in quotes, such as \"50ms\"";
     fn read(value: &DeValue<'_>) -> Result<Self, String> {
         let text = value.as_str().ok_or_else(String::new)?;
-        text.parse().map_err(|error| format!("\"{text}\": {error}"))
+        units::duration(text).map_err(|error| format!("\"{text}\": {error}"))
     }
     fn write(&self) -> Option<String> {
         quoted(self)
+    }
+}
+
+/// A setting that counts bytes.
+pub struct Size<T>(pub T);
+
+impl<T: TomlValue + TryFrom<u64>> TomlValue for Size<T> {
+    const EXPECTED: &'static str = "a size, such as 4096 or \"16MB\"";
+    fn read(value: &DeValue<'_>) -> Result<Self, String> {
+        let Some(text) = value.as_str() else { return T::read(value).map(Size) };
+        let bytes = units::size(text).map_err(|error| format!("\"{text}\": {error}"))?;
+        T::try_from(bytes).map(Size).map_err(|_| format!("\"{text}\" is out of range"))
+    }
+    fn write(&self) -> Option<String> {
+        self.0.write()
     }
 }
 
@@ -259,9 +275,9 @@ impl TomlValue for ClientsMax {
 pub struct ClientsMemory(pub usize);
 
 impl TomlValue for ClientsMemory {
-    const EXPECTED: &'static str = "a whole number of bytes, at least 4194304 (4 MiB)";
+    const EXPECTED: &'static str = "a size of at least \"4MiB\"";
     fn read(value: &DeValue<'_>) -> Result<Self, String> {
-        match usize::read(value)? {
+        match Size::<usize>::read(value)?.0 {
             bytes if bytes < 4 << 20 => Err(format!("{bytes} is too small")),
             bytes => Ok(ClientsMemory(bytes)),
         }
@@ -275,9 +291,9 @@ impl TomlValue for ClientsMemory {
 pub struct StateMax(pub Option<u64>);
 
 impl TomlValue for StateMax {
-    const EXPECTED: &'static str = "a whole number, not negative";
+    const EXPECTED: &'static str = Size::<u64>::EXPECTED;
     fn read(value: &DeValue<'_>) -> Result<Self, String> {
-        u64::read(value).map(|bytes| StateMax(Some(bytes)))
+        Size::read(value).map(|Size(bytes)| StateMax(Some(bytes)))
     }
     fn write(&self) -> Option<String> {
         self.0.map(|bytes| bytes.to_string())

@@ -1,6 +1,6 @@
 //! The command line of the commands about keys, leases and revisions.
 
-use crate::config::check_address;
+use crate::{arguments::span_or_zero, config::check_address};
 use clap::{Args, Subcommand};
 use ios_core::{ids::LeaseId, service::store::Attach, time::Span};
 use std::{ffi::OsString, path::PathBuf};
@@ -157,8 +157,8 @@ pub enum LeaseCommand {
     /// Create a lease and print its id
     #[command(before_help = "Example:\n  ios put worker/7 busy --lease $(ios lease grant 10s)")]
     Grant {
-        /// Time after which the lease ends, unless it is refreshed
-        #[arg(value_name = "TTL")]
+        /// Time after which the lease ends, unless it is refreshed, such as 30s or 5m. A number alone counts seconds
+        #[arg(value_name = "TTL", value_parser = span_or_zero)]
         ttl: Span,
     },
     /// Start the time of a lease again, and print that time

@@ -76,7 +76,7 @@ pub struct BenchAbuse {
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub turns: u32,
     /// Seconds of each measurement
-    #[arg(long, value_name = "S", default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=3600))]
+    #[arg(long, value_name = "S", default_value_t = 5, value_parser = crate::arguments::seconds::<3600>)]
     pub seconds: u32,
     /// Highest accepted ratio of the 99th percentiles with and without the abusive connections
     #[arg(long, value_name = "TIMES", default_value_t = 2.0)]

@@ -50,11 +50,11 @@ pub struct BenchOverload {
     pub mbits: u64,
     /// Size of a value in bytes
     #[arg(long, value_name = "BYTES", default_value_t = 32_768)]
-    #[arg(value_parser = clap::value_parser!(u32).range(1024..=1_000_000))]
+    #[arg(value_parser = crate::arguments::size::<1024, 1_000_000>)]
     pub value_size: u32,
     /// Seconds to measure each step. A warm-up as long as --timeout comes first, in which the queues fill
-    #[arg(long, value_name = "S", default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=600))]
-    pub seconds: u64,
+    #[arg(long, value_name = "S", default_value_t = 5, value_parser = crate::arguments::seconds::<600>)]
+    pub seconds: u32,
     /// Draw goodput and latency into this SVG file
     #[arg(long, value_name = "FILE")]
     pub plot: Option<PathBuf>,
@@ -97,7 +97,7 @@ fn measure(global: &Global, bench: &BenchOverload, cluster: &mut NarrowCluster) 
     let (reader, refresher) = (store(ANSWERED_WITHIN)?, store(LEASE_TTL)?);
     reader.put(b"begin", b"").map_err(unanswered)?;
     let mut writers = Writers::new(&endpoints, client_options(global), bench.value_size as usize)?;
-    let window = Span::secs(bench.seconds);
+    let window = Span::secs(bench.seconds.into());
     cluster.limit(Some(bench.mbits * 1_000_000 / 8))?;
     let capacity = writers.capacity(window)?;
     cluster.check_limit()?;

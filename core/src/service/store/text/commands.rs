@@ -7,7 +7,7 @@ use crate::{
         application::Invalid,
         store::{Attach, Keys, List, Operation, Part, Put, Range, Transaction, codec::Item},
     },
-    time::Span,
+    units::duration_or_seconds,
 };
 use alloc::{
     borrow::Cow,
@@ -133,7 +133,8 @@ pub(super) fn push_command(request: &mut Vec<u8>, words: &[Word<'_>]) -> Result<
 fn push_lease(request: &mut Vec<u8>, arguments: &[&[u8]]) -> Result<(), Invalid> {
     match *arguments {
         [b"grant", ttl] => {
-            let ttl: Span = parse(ttl, "not a time, such as 10s or 500ms")?;
+            let ttl = duration_or_seconds(&String::from_utf8_lossy(ttl))
+                .map_err(|error| Invalid(format!("\"{}\": {error}", ttl.escape_ascii())))?;
             Operation::Grant { lease: LeaseId::NONE, ttl }.encode(request);
         }
         [b"refresh", id] => {

@@ -112,6 +112,13 @@ fn leases_and_compactions_are_typed_like_other_commands() {
 }
 
 #[test]
+fn the_time_to_live_of_a_lease_has_any_unit_or_counts_seconds() {
+    for line in ["lease grant 90", "lease grant 1m30s", "lease grant 1.5m"] {
+        assert_eq!(parse_line(line), Ok(parse_line("lease grant 90s").unwrap()), "{line}");
+    }
+}
+
+#[test]
 fn a_transaction_executes_the_branch_of_its_conditions() {
     check(&[
         ("if version(a) = 0 then put a 1 else get a", "true; OK"),
@@ -219,7 +226,7 @@ fn typing_errors_do_not_become_data() {
         ("get --prefix", "--prefix needs a word after it"),
         ("lease", "there is no \"lease\"; the commands are"),
         ("lease grant", "lease grant takes 1 word, [ttl], not 0"),
-        ("lease grant 10", "\"10\" is not a time, such as 10s"),
+        ("lease grant soon", "\"soon\": a duration is a number and a unit"),
         ("compact now", "\"now\" is not a whole number"),
         ("cas a b", "cas takes 3 words, [key] [old] [new], not 2"),
         ("cas a  b", "an empty word is written"),

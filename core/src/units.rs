@@ -1,0 +1,187 @@
+//! Durations and sizes as people write them: in options, variables, `ios.toml` and text commands.
+//!
+//! This is in the core, which has no floats and so no library for it, because the store's text commands need it too.
+//! Scenario files do not use it. They keep the narrow text form of [`Span`], which has one spelling for each unit.
+
+use crate::time::Span;
+use core::fmt;
+
+/// The names of a unit, and how many nanoseconds or bytes it has.
+type Unit = (&'static [&'static str], u64);
+
+const SECOND: u64 = 1_000_000_000;
+
+/// Case counts, because other programs read `M` as a month.
+const TIME_UNITS: [Unit; 8] = [
+    (&["w", "week", "weeks"], 7 * 24 * 3600 * SECOND),
+    (&["d", "day", "days"], 24 * 3600 * SECOND),
+    (&["h", "hour", "hours"], 3600 * SECOND),
+    (&["m", "min", "minute", "minutes"], 60 * SECOND),
+    (&["s", "sec", "second", "seconds"], SECOND),
+    (&["ms"], 1_000_000),
+    (&["us", "\u{b5}s"], 1_000),
+    (&["ns"], 1),
+];
+
+/// Case does not count. The short names mean what they mean in Kubernetes.
+const SIZE_UNITS: [Unit; 9] = [
+    (&["", "B", "byte", "bytes"], 1),
+    (&["kB", "k"], 1_000),
+    (&["MB", "M"], 1_000_000),
+    (&["GB", "G"], 1_000_000_000),
+    (&["TB", "T"], 1_000_000_000_000),
+    (&["KiB", "Ki"], 1 << 10),
+    (&["MiB", "Mi"], 1 << 20),
+    (&["GiB", "Gi"], 1 << 30),
+    (&["TiB", "Ti"], 1 << 40),
+];
+
+/// The error for text that is not a duration, or not a size.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum UnitError {
+    NotDuration,
+    NotSize,
+    /// The number of nanoseconds or bytes has more than 64 bits.
+    TooLarge,
+}
+
+impl fmt::Display for UnitError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            UnitError::NotDuration => "a duration is a number and a unit, such as 500ms, 90s, 5m, 1h30m or 1d",
+            UnitError::NotSize => "a size is a number of bytes, or a number and a unit, such as 16MB or 2GiB",
+            UnitError::TooLarge => "the number is too large",
+        })
+    }
+}
+
+impl core::error::Error for UnitError {}
+
+/// Parses a duration, such as `90s`, `1.5h` or `1h30m`. Larger units come first. Only 0 needs no unit.
+pub fn duration(text: &str) -> Result<Span, UnitError> {
+    let mut rest = text.trim();
+    if rest == "0" {
+        return Ok(Span::ZERO);
+    }
+    let (mut units, mut sum) = (TIME_UNITS.iter(), 0_u64);
+    loop {
+        let (number, after) = Decimal::take(rest).ok_or(UnitError::NotDuration)?;
+        let (name, after) = split_while(after, char::is_alphabetic);
+        let (_, unit) = units.find(|(names, _)| names.contains(&name)).ok_or(UnitError::NotDuration)?;
+        sum = number.times(*unit).and_then(|part| sum.checked_add(part)).ok_or(UnitError::TooLarge)?;
+        rest = after.trim_start();
+        if rest.is_empty() {
+            return Ok(Span(sum));
+        }
+    }
+}
+
+/// Like [`duration`], but a number alone counts seconds, as it does for `sleep` and `etcdctl`. This is for commands.
+/// Settings need their unit, because those of etcd count milliseconds.
+pub fn duration_or_seconds(text: &str) -> Result<Span, UnitError> {
+    match Decimal::take(text.trim()) {
+        Some((number, "")) => number.times(SECOND).map(Span).ok_or(UnitError::TooLarge),
+        _ => duration(text),
+    }
+}
+
+/// Parses a number of bytes, such as `4096`, `16MB` (powers of 1000) or `1.5 GiB` (powers of 1024).
+pub fn size(text: &str) -> Result<u64, UnitError> {
+    let (number, name) = Decimal::take(text.trim()).ok_or(UnitError::NotSize)?;
+    let is_named = |(names, _): &&Unit| names.iter().any(|known| known.eq_ignore_ascii_case(name));
+    match SIZE_UNITS.iter().find(is_named) {
+        Some((_, unit)) if *unit > 1 || number.fraction.is_empty() => number.times(*unit).ok_or(UnitError::TooLarge),
+        _ => Err(UnitError::NotSize),
+    }
+}
+
+/// The digits of a number before and after its point.
+struct Decimal<'t> {
+    whole: &'t str,
+    fraction: &'t str,
+}
+
+impl<'t> Decimal<'t> {
+    /// With this many digits after the point, the product with any unit has less than 128 bits.
+    const FRACTION_MAX: usize = 18;
+
+    /// The number at the start of `text`, and the text after it without leading spaces.
+    fn take(text: &'t str) -> Option<(Self, &'t str)> {
+        let (number, rest) = split_while(text, |c| c.is_ascii_digit() || c == '.');
+        let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+        let is_valid = !whole.is_empty() && !number.ends_with('.') && !fraction.contains('.');
+        (is_valid && fraction.len() <= Self::FRACTION_MAX).then_some((Self { whole, fraction }, rest.trim_start()))
+    }
+
+    /// The product, or `None` if it overflows. It is rounded up, because zero turns some settings off.
+    fn times(&self, unit: u64) -> Option<u64> {
+        let numerator: u128 = if self.fraction.is_empty() { 0 } else { self.fraction.parse().ok()? };
+        let part = (numerator * u128::from(unit)).div_ceil(10_u128.pow(self.fraction.len() as u32));
+        self.whole.parse::<u64>().ok()?.checked_mul(unit)?.checked_add(part.try_into().ok()?)
+    }
+}
+
+fn split_while(text: &str, belongs: impl Fn(char) -> bool) -> (&str, &str) {
+    text.split_at(text.find(|c| !belongs(c)).unwrap_or(text.len()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use alloc::string::ToString;
+
+    #[test]
+    fn durations_have_units_from_nanoseconds_to_weeks() {
+        for (text, span) in [
+            ("0", Span::ZERO),
+            ("500ms", Span::millis(500)),
+            ("90s", Span::secs(90)),
+            ("5m", Span::secs(300)),
+            ("5 min", Span::secs(300)),
+            ("1h30m", Span::secs(5400)),
+            ("1h 0m 1s", Span::secs(3601)),
+            ("1d", Span::secs(86_400)),
+            ("2w", Span::secs(1_209_600)),
+            ("98.9ms", Span::micros(98_900)),
+            ("0.1ns", Span::nanos(1)),
+            ("18446744073709551615ns", Span(u64::MAX)),
+        ] {
+            assert_eq!((duration(text), duration_or_seconds(text)), (Ok(span), Ok(span)), "{text}");
+            assert_eq!(duration(&span.to_string()), Ok(span));
+        }
+        for text in ["", "ms", "-1s", "+1s", "5M", "1m30", "30m1h", "1s1s", "1.s", ".5s", "1.2.3s", "1,5s", "1e3s"] {
+            assert_eq!(duration_or_seconds(text), Err(UnitError::NotDuration), "{text}");
+        }
+        for text in ["99999999999999999999s", "213504d", "213503d24h", "18446744074"] {
+            assert_eq!(duration_or_seconds(text), Err(UnitError::TooLarge), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_number_alone_counts_seconds_only_in_commands() {
+        assert_eq!((duration_or_seconds("60"), duration("60")), (Ok(Span::secs(60)), Err(UnitError::NotDuration)));
+        assert_eq!(duration_or_seconds("0.25"), Ok(Span::millis(250)));
+    }
+
+    #[test]
+    fn sizes_have_decimal_and_binary_units() {
+        for (text, bytes) in [
+            ("0", 0),
+            ("64 bytes", 64),
+            ("16MB", 16_000_000),
+            ("16mb", 16_000_000),
+            ("512 KiB", 512 << 10),
+            ("1.5 MiB", 3 << 19),
+            ("256Mi", 256 << 20),
+            ("2GiB", 2 << 30),
+            ("0.999999999999999999TiB", 1 << 40),
+            ("18446744073709551615", u64::MAX),
+        ] {
+            assert_eq!(size(text), Ok(bytes), "{text}");
+        }
+        for text in ["", "MB", "-1", "1.5", "16MBit", "1GB2MB", "1,5GB", "5s"] {
+            assert_eq!(size(text), Err(UnitError::NotSize), "{text}");
+        }
+        assert_eq!(size("16777216TiB"), Err(UnitError::TooLarge));
+    }
+}
