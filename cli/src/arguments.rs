@@ -249,11 +249,11 @@ pub enum Command {
     Recover(Recover),
     /// Transfer leadership to another member
     #[command(before_help = "Examples:\n  ios transfer           to the follower that responds fastest\n  \
-                             ios transfer --to 2")]
+                             ios transfer --to n2")]
     Transfer {
         /// Id of the new leader
-        #[arg(long, value_name = "ID")]
-        to: Option<u8>,
+        #[arg(long, value_name = "ID", value_parser = node)]
+        to: Option<NodeId>,
     },
     /// Show or change the configuration of the running cluster
     #[command(subcommand)]
@@ -468,10 +468,11 @@ pub fn address(text: &str) -> Result<String, String> {
     check_address(text).map(|()| text.to_owned())
 }
 
+/// Parses a member's id, or its name as all commands print it: `3` or `n3`.
 pub fn node(text: &str) -> Result<NodeId, String> {
-    match text.parse() {
+    match text.strip_prefix('n').unwrap_or(text).parse() {
         Ok(id) if id < NodeId::LIMIT => Ok(NodeId(id)),
-        _ => Err(format!("a member id is a number from 0 to {}", NodeId::LIMIT - 1)),
+        _ => Err(format!("a member id is a number from 0 to {}, or a name such as n2", NodeId::LIMIT - 1)),
     }
 }
 

@@ -38,7 +38,6 @@ mod recover;
 use arguments::{Arguments, Bench, Command, Format};
 use clap::CommandFactory;
 use exit::{Exit, Failure};
-use ios_core::ids::NodeId;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
@@ -79,7 +78,7 @@ fn run(Arguments { global, command, .. }: Arguments) -> Result<Exit, Failure> {
         Command::Backup(arguments) => backup::run(&global, &arguments),
         Command::Restore(arguments) => backup::restore(&global, &arguments),
         Command::Recover(command) => recover::run(&global, &command),
-        Command::Transfer { to } => transfer::run(&global, to.map(NodeId)),
+        Command::Transfer { to } => transfer::run(&global, to),
         Command::Cluster(command) => cluster::run(&global, &command),
         Command::Member(command) => member::run(&global, &command),
         Command::Bench(Bench::Disk(disk)) => bench::disk(&global, &disk),

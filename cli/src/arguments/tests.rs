@@ -76,6 +76,24 @@ fn every_duration_and_size_takes_units() {
     }
 }
 
+#[test]
+fn a_member_is_accepted_by_the_name_that_ios_prints() {
+    for line in [
+        "ios transfer --to n3",
+        "ios init --id n3",
+        "ios serve --id n3",
+        "ios restore f --id n3",
+        "ios member add n3 4",
+        "ios member remove n3",
+        "ios member replace n3",
+        "ios member move n3 --peer h:1",
+        "ios recover build d --to f --accept-loss --dead 1,n3",
+        "ios cluster set quorum=explicit:q2=1+n3/q1=n3",
+    ] {
+        assert_same(line, &line.replace("n3", "3"));
+    }
+}
+
 fn assert_same(line: &str, other: &str) {
     let meaning = |line| format!("{:?}", parse(line).unwrap_or_else(|error| panic!("{line}: {error}")));
     assert_eq!(meaning(line), meaning(other), "{line}");

@@ -70,7 +70,7 @@ pub fn read_members(document: &Document<'_>, sections: Vec<Section<'_>>) -> Resu
     let mut members: Vec<Member> = Vec::new();
     for mut section in sections {
         let line = section.line();
-        let id = NodeId(section.require("id", 0u8)?);
+        let id = section.require("id", NodeId(0))?;
         let peer = section.require("peer", String::new())?;
         let client = section.require("client", String::new())?;
         let mut optional = |key| {
@@ -155,6 +155,16 @@ pub fn check_address(text: &str) -> Result<(), String> {
     match parts {
         Some((host, port)) if !host.is_empty() && port.parse::<u16>().is_ok() => Ok(()),
         _ => Err(format!("\"{text}\" is not an address; write host:port, such as \"127.0.0.1:8090\"")),
+    }
+}
+
+impl TomlValue for NodeId {
+    const EXPECTED: &'static str = u8::EXPECTED;
+    fn read(value: &DeValue<'_>) -> Result<Self, String> {
+        value.as_str().map_or_else(|| u8::read(value).map(NodeId), crate::arguments::node)
+    }
+    fn write(&self) -> Option<String> {
+        self.0.write()
     }
 }
 

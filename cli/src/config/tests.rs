@@ -352,6 +352,12 @@ fn every_duration_and_size_takes_units_in_the_file_and_in_a_variable() {
 }
 
 #[test]
+fn a_member_may_be_written_by_its_name() {
+    let file = ClusterFile::parse("ios.toml", "[[member]]\nid = 'n3'\npeer = 'h:1'\nclient = 'h:2'").unwrap();
+    assert_eq!(file.members[0].id, NodeId(3));
+}
+
+#[test]
 fn a_lease_needs_a_clock_error_and_outlasts_heartbeats() {
     let off = ClusterFile::parse("ios.toml", &format!("[cluster]\nlease = \"off\"{MEMBERS}")).unwrap();
     assert_eq!(off.configuration.lease(), None);

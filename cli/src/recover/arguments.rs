@@ -1,5 +1,6 @@
 //! The options of `ios recover`.
 
+use crate::arguments::node;
 use clap::{Args, Subcommand};
 use ios_core::ids::NodeId;
 use std::path::PathBuf;
@@ -42,11 +43,6 @@ pub struct Build {
     #[arg(long)]
     pub accept_loss: bool,
     /// All members whose disks are lost for good, such as n0,n2. If one of them comes back, there are two clusters
-    #[arg(long, value_name = "MEMBER,...", value_delimiter = ',', value_parser = member, requires = "accept_loss")]
+    #[arg(long, value_name = "MEMBER,...", value_delimiter = ',', value_parser = node, requires = "accept_loss")]
     pub dead: Vec<NodeId>,
-}
-
-fn member(text: &str) -> Result<NodeId, String> {
-    let id = text.strip_prefix('n').unwrap_or(text).parse::<u8>().ok();
-    id.and_then(|id| NodeId::try_from(id).ok()).ok_or_else(|| "name members by their ids, such as n0,n2".to_owned())
 }

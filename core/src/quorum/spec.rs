@@ -154,7 +154,7 @@ fn explicit(text: &str) -> Option<QuorumSpec> {
 }
 
 fn sets(text: &str) -> Option<Vec<NodeSet>> {
-    let id = |id: &str| NodeId::try_from(id.parse::<u8>().ok()?).ok();
+    let id = |id: &str| NodeId::try_from(id.strip_prefix('n').unwrap_or(id).parse::<u8>().ok()?).ok();
     text.split(',').map(|set| set.split('+').map(id).collect()).collect()
 }
 
