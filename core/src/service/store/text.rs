@@ -34,6 +34,7 @@
 //! and `end`.
 //!
 //! Options, such as `--prefix`, are typed as in the same commands of `ios`. In quotes they are data.
+//! `set`, `del`, `rm` and `list` are other names of `put`, `delete` and `ls`.
 
 mod commands;
 mod parser;
@@ -49,6 +50,7 @@ use crate::{
 use alloc::{borrow::Cow, format, string::ToString, vec::Vec};
 use bytes::Bytes;
 use commands::Word;
+pub use commands::is_option;
 
 /// The commands, in the order in which the interactive client lists them.
 pub const VERBS: &[Verb] = &[

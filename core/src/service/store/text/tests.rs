@@ -112,6 +112,22 @@ fn leases_and_compactions_are_typed_like_other_commands() {
 }
 
 #[test]
+fn the_spellings_of_etcdctl_and_redis_cli_mean_the_same() {
+    for (line, same) in [
+        ("SET a 1; Get a; del b; rm c; list", "put a 1; get a; delete b; delete c; ls"),
+        ("if version(a) = 0 then set a 1 else del a", "if version(a) = 0 then put a 1 else delete a"),
+        ("get a/ --prefix --rev=3 --limit=2", "get --prefix a/ --at 3 --limit 2"),
+        ("del a/ --prefix; count --prefix=a/ --rev 3", "delete --prefix a/; count --prefix a/ --at 3"),
+        ("set a 1 --lease=1f", "put a 1 --lease 1f"),
+        ("lease list", "lease ls"),
+        ("lease timetolive 1f", "lease show 1f"),
+        ("compaction 2", "compact 2"),
+    ] {
+        assert_eq!(parse_line(line), Ok(parse_line(same).unwrap()), "{line}");
+    }
+}
+
+#[test]
 fn the_time_to_live_of_a_lease_has_any_unit_or_counts_seconds() {
     for line in ["lease grant 90", "lease grant 1m30s", "lease grant 1.5m"] {
         assert_eq!(parse_line(line), Ok(parse_line("lease grant 90s").unwrap()), "{line}");
@@ -210,7 +226,6 @@ fn typing_errors_do_not_become_data() {
         ("", "there is no command"),
         ("  ", "there is no command"),
         ("nonsense", "there is no \"nonsense\"; the commands are get, exists, update,"),
-        ("GET a", "the commands are get"),
         ("get", "get takes 1 word, [key], not 0"),
         ("get a b", "put a word with spaces in quotes"),
         ("update a", "update takes 2 words, [key] [value], not 1; an empty word is written \"\""),
@@ -223,7 +238,12 @@ fn typing_errors_do_not_become_data() {
         ("put a 1 --lease", "--lease needs a word after it; write \"--lease\" with quotes if it is data"),
         ("put a 1 --lease x", "\"x\" is not the id of a lease"),
         ("get a --limit 1", "--limit and --keys-only belong to get --prefix"),
-        ("get --prefix", "--prefix needs a word after it"),
+        ("get --prefix", "--prefix takes one word, not 0"),
+        ("delete --prefix", "to delete all keys: ios delete --all"),
+        ("del '' --prefix", "an empty prefix matches every key"),
+        ("delete --prefix=", "an empty prefix matches every key"),
+        ("delete a --prefix b", "--prefix takes one word, not 2"),
+        ("ls --keys-only=false", "--keys-only takes no value"),
         ("lease", "there is no \"lease\"; the commands are"),
         ("lease grant", "lease grant takes 1 word, [ttl], not 0"),
         ("lease grant soon", "\"soon\": a duration is a number and a unit"),
