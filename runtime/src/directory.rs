@@ -500,6 +500,7 @@ pub(crate) fn disk_error(error: &io::Error) -> DiskError {
     match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => DiskError::Full,
         io::ErrorKind::ReadOnlyFilesystem => DiskError::ReadOnly,
+        io::ErrorKind::FileTooLarge => DiskError::TooLarge,
         _ => DiskError::Io,
     }
 }

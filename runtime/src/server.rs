@@ -29,7 +29,7 @@ use ios_core::{
     backup::Restoration,
     configuration::{Configuration, ConfigurationDraft},
     ids::{DiskNonce, NodeId},
-    interface::{DiskAction, DiskResult, FileId},
+    interface::{DiskAction, FileId},
     journal,
     membership::Roster,
     options::{self, Options},
@@ -117,11 +117,12 @@ impl fmt::Display for ServerError {
                 "cannot listen for {kind} on {address}: the address is in use. Give this member another address in the \
                  configurations of all members, or stop the process that uses it; to see which one it is"
             ),
-            Self::Listen { address, kind, error } => write!(
-                f,
-                "cannot listen for {kind} on {address}: {error}. Check that the address belongs to this machine and \
-                 that the port is open to this user"
-            ),
+            Self::Listen { address, kind, error }
+                if error.kind() == io::ErrorKind::PermissionDenied && address.port() < 1024 =>
+            {
+                write!(f, "cannot listen for {kind} on {address}: {error}. Choose a port from 1024 on")
+            }
+            Self::Listen { address, kind, error } => write!(f, "cannot listen for {kind} on {address}: {error}"),
             Self::Name { name, error } => {
                 write!(f, "cannot listen on {name}: {error}. Write host:port, such as 0.0.0.0:8090")
             }
@@ -389,9 +390,7 @@ fn perform(
                 directory.format(content).map_err(ServerError::Directory)?;
             }
             (action, Some(files)) => {
-                if let DiskResult::Failed(error) = files.perform(&action) {
-                    return Err(system("write the snapshot")(io::Error::other(error.to_string())));
-                }
+                files.try_perform(&action).map_err(system("write the snapshot"))?;
             }
             (action, None) => unreachable!("{action} does not belong to an empty directory"),
         }

@@ -12,7 +12,7 @@ use crate::{
 use bytes::Bytes;
 use hdrhistogram::Histogram;
 use ios_core::{
-    interface::{DiskAction, DiskResult, FileId},
+    interface::{DiskAction, FileId},
     service::{
         Access,
         store::{Operation, request::encode},
@@ -131,9 +131,6 @@ impl DiskProbe {
     }
 
     fn perform(&mut self, action: &DiskAction) -> Result<(), Failure> {
-        match self.files.perform(action) {
-            DiskResult::Done | DiskResult::Read(_) => Ok(()),
-            DiskResult::Failed(error) => Err(Failure::system("write to the disk", error)),
-        }
+        self.files.try_perform(action).map_err(|error| Failure::system("write to the disk", error))
     }
 }

@@ -27,6 +27,13 @@ pub(super) fn takes_no_writes(subject: &Subject<'_>) -> Option<Problem> {
             format!("the system refuses to write its files: {what}"),
             "stop other processes there, or raise the limits of this one: the member continues by itself",
         ),
+        Storage::Denied(file) => problem(
+            format!("it has no permission to write {file}, so it stores nothing new"),
+            format!(
+                "give {data} and all in it to the user of the member (`chown -R`), and let that user write there \
+                 (`chmod -R u+rwX`): the member continues by itself"
+            ),
+        ),
         Storage::Gone(what) => {
             let put_back = format!("if {data} was moved or unmounted, put it back, and the member continues by itself");
             let next = if others_go_on(subject) {

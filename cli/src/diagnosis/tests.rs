@@ -66,6 +66,7 @@ fn a_member_that_stores_nothing_says_whether_it_returns_by_itself() {
     for storage in [Storage::Full, Storage::ReadOnly, Storage::Silent, Storage::Shortage("no memory".to_owned())] {
         check(true, "the member continues by itself", |report| report.host.storage = storage);
     }
+    check(true, "no permission to write identity", |report| report.host.storage = Storage::Denied("identity".into()));
     let gone = |report: &mut Report| report.host.storage = Storage::Gone("identity was deleted".to_owned());
     check(true, "let an empty directory take its place", gone);
     let all = diagnose(&[member(0, gone), member(1, gone)]);

@@ -97,6 +97,8 @@ pub enum DiskError {
     Io,
     Full,
     ReadOnly,
+    /// A file would exceed the size that the process or the file system permits.
+    TooLarge,
 }
 
 impl fmt::Display for DiskError {
@@ -105,6 +107,7 @@ impl fmt::Display for DiskError {
             DiskError::Io => "input/output error",
             DiskError::Full => "no space left",
             DiskError::ReadOnly => "the file system is read-only",
+            DiskError::TooLarge => "the file is larger than `ulimit -f` or the file system permits",
         })
     }
 }

@@ -154,6 +154,8 @@ pub enum Storage {
     /// The directory, or a file in it, was deleted, replaced or unmounted. The text says what is missing. The member's
     /// state exists only in its memory, unless the same directory comes back.
     Gone(String),
+    /// The process has no permission to write a file. The text is the name of the file.
+    Denied(String),
 }
 
 impl fmt::Display for Storage {
@@ -165,6 +167,7 @@ impl fmt::Display for Storage {
             Storage::Shortage(what) => write!(f, "the system refuses: {what}"),
             Storage::Silent => f.write_str("the file system does not answer"),
             Storage::Gone(what) => f.write_str(what),
+            Storage::Denied(file) => write!(f, "no permission to write {file}"),
         }
     }
 }

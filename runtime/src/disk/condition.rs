@@ -118,7 +118,7 @@ fn log(storage: &Storage) {
             "the data directory is gone: {what}. This member stores nothing more and acknowledges no writes. It \
              answers reads from memory: before you stop it, see that other members have the data (`ios doctor`)"
         ),
-        Storage::ReadOnly | Storage::Shortage(_) | Storage::Silent => {
+        Storage::ReadOnly | Storage::Shortage(_) | Storage::Denied(_) | Storage::Silent => {
             tracing::error!("nothing can be written to the data directory: {storage}. This member tries again");
         }
     }

@@ -84,7 +84,8 @@ impl Files {
     }
 
     /// Performs an operation once. Errors are returned as a result, whose meaning the core decides.
-    pub fn perform(&self, action: &DiskAction) -> DiskResult {
+    #[cfg(test)]
+    pub(super) fn perform(&self, action: &DiskAction) -> DiskResult {
         self.attempt(action).unwrap_or_else(|obstacle| {
             DiskResult::Failed(match obstacle {
                 Storage::Full => DiskError::Full,
@@ -92,6 +93,15 @@ impl Files {
                 _ => DiskError::Io,
             })
         })
+    }
+
+    /// Performs an operation once, for a command that reports the cause of a failure to its user.
+    pub fn try_perform(&self, action: &DiskAction) -> io::Result<()> {
+        match self.attempt(action) {
+            Ok(DiskResult::Failed(error)) => Err(io::Error::other(error.to_string())),
+            Ok(_) => Ok(()),
+            Err(obstacle) => Err(io::Error::other(obstacle.to_string())),
+        }
     }
 
     /// Performs an operation. `Err` means that the system refused it for a reason that may pass: repeat the same
@@ -135,6 +145,9 @@ impl Files {
         if is_shortage(error) {
             return Err(Storage::Shortage(error.to_string()));
         }
+        if error.kind() == io::ErrorKind::PermissionDenied {
+            return Err(Storage::Denied(file.to_string()));
+        }
         if is_absence(error) {
             return Err(Storage::Gone(format!("{file} cannot be written: {error}")));
         }
@@ -150,9 +163,9 @@ impl Files {
                 self.condition.state().full_at = Some(Clock::default().now());
                 Ok(DiskResult::Failed(DiskError::Full))
             }
-            (DiskError::Io, _) => {
+            (DiskError::Io | DiskError::TooLarge, _) => {
                 tracing::error!(%file, %error, "a disk operation failed");
-                Ok(DiskResult::Failed(DiskError::Io))
+                Ok(DiskResult::Failed(error_for_core))
             }
         }
     }

@@ -192,6 +192,10 @@ fn temporary_errors_are_repeated() {
         assert!(matches!(classify(errno), Err(Storage::Shortage(_))), "{errno}");
     }
     assert_eq!((classify(Errno::DQUOT), classify(Errno::ROFS)), (Err(Storage::Full), Err(Storage::ReadOnly)));
+    for errno in [Errno::ACCESS, Errno::PERM] {
+        assert_eq!(classify(errno), Err(Storage::Denied(SEGMENT.to_string())));
+    }
+    assert_eq!(classify(Errno::FBIG), Ok(DiskResult::Failed(DiskError::TooLarge)));
     assert_eq!(classify(Errno::IO), Ok(DiskResult::Failed(DiskError::Io)), "old content may be damaged");
     let create = DiskAction::Create { file: SEGMENT, size: 4, head: Bytes::new() };
     assert_eq!(
