@@ -73,14 +73,19 @@ pub fn run(global: &Global, command: &Cluster) -> Result<Exit, Failure> {
 
 /// The newest configuration under which any member votes. Programs of every level answer this.
 pub fn in_force(global: &Global) -> Result<InForce, Failure> {
+    let mut errors = Vec::new();
     let answers = endpoints(global)?.into_iter().filter_map(|endpoint| {
-        match ask(endpoint.as_str(), &ClientRequest::Configuration { tag: 0 }, global.timeout) {
-            Ok(ClientResponse::Configuration { configuration, .. }) => Some(*configuration),
-            _ => None,
-        }
+        let error = match ask(endpoint.as_str(), &ClientRequest::Configuration { tag: 0 }, global.timeout) {
+            Ok(ClientResponse::Configuration { configuration, .. }) => return Some(*configuration),
+            Ok(ClientResponse::Refused { refusal, .. }) => refusal.to_string(),
+            Ok(_) => "it gave an unexpected answer".to_owned(),
+            Err(error) => std::io::Error::from(error).to_string(),
+        };
+        errors.push(format!("{endpoint}: {error}"));
+        None
     });
     let newest = answers.max_by_key(|answer| answer.epoch);
-    newest.ok_or_else(|| Failure::new(Exit::Unreachable, "no member answers; see `ios status`"))
+    newest.ok_or_else(|| Failure::new(Exit::Unreachable, format!("no member answers; {}", errors.join("; "))))
 }
 
 /// A client for the configuration of the cluster that the command line names.

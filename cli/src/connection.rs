@@ -14,7 +14,7 @@ use ios_core::{
     time::Span,
 };
 use runtime::{
-    client::{BlockingClient, ask},
+    client::{BlockingClient, WRONG_PORT, ask},
     names,
 };
 use std::{
@@ -85,6 +85,18 @@ fn members_among(listening: Vec<String>) -> Vec<String> {
     if members.is_empty() { listening } else { members }
 }
 
+/// Fails if each of these endpoints answers as another kind of port, because no retry helps then.
+pub fn check_ports(endpoints: &[String]) -> Result<(), Failure> {
+    let wrong = |endpoint: &String| {
+        let answer = ask(endpoint.as_str(), &ClientRequest::Members { tag: 0 }, MEMBER_TIMEOUT);
+        let error = std::io::Error::from(answer.err()?).to_string();
+        error.starts_with(WRONG_PORT).then(|| format!("{endpoint} is {error}"))
+    };
+    let Some(all) = endpoints.iter().map(wrong).collect::<Option<Vec<_>>>() else { return Ok(()) };
+    let message = format!("{}. Name the `client` address of a member with --endpoints", all.join("; "));
+    Err(Failure::new(Exit::Unreachable, message))
+}
+
 /// Resolves `host:port`.
 pub fn resolve(text: &str) -> Result<SocketAddr, Failure> {
     let wrong = |why: String| Failure::new(Exit::Usage, format!("address \"{text}\": {why}; expected HOST:PORT"));
@@ -94,8 +106,11 @@ pub fn resolve(text: &str) -> Result<SocketAddr, Failure> {
 /// A client with the read mode and timeout of the command line.
 pub struct Connection {
     pub client: BlockingClient,
+    options: ClientOptions,
     read: ReadMode,
     timeout: Span,
+    /// The given endpoints, until one of them has answered or they were checked for wrong ports.
+    unchecked: Option<Vec<String>>,
 }
 
 pub struct Answer {
@@ -107,9 +122,16 @@ pub struct Answer {
 impl Connection {
     /// A client of the cluster that the command line names. It connects with the first request.
     pub fn open(global: &Global) -> Result<Self, Failure> {
-        let client = BlockingClient::new(&endpoints(global)?, client_options(global))
+        let endpoints = endpoints(global)?;
+        let client = BlockingClient::new(&endpoints, client_options(global))
             .map_err(|error| Failure::system("create a client", error))?;
-        Ok(Self { client, read: global.read.unwrap_or_default(), timeout: global.timeout })
+        Ok(Self {
+            client,
+            options: client_options(global),
+            read: global.read.unwrap_or_default(),
+            timeout: global.timeout,
+            unchecked: Some(endpoints),
+        })
     }
 
     pub fn ask(&mut self, access: Access, request: Bytes) -> Result<Answer, Failure> {
@@ -139,9 +161,22 @@ impl Connection {
                 Some(outcome) => break outcome,
                 None => self.client.turn(None).map_err(|error| Failure::system("wait for an answer", error))?,
             }
+            let has_wrong_port = self.client.troubles().any(|(_, trouble)| trouble.starts_with(WRONG_PORT));
+            if let Some(endpoints) = self.unchecked.take_if(|_| has_wrong_port)
+                && let Err(failure) = check_ports(&endpoints)
+            {
+                // The operation must not be sent later, when the interactive client goes on.
+                self.client = BlockingClient::new(&endpoints, self.options.clone())
+                    .map_err(|error| Failure::system("create a client", error))?;
+                self.unchecked = Some(endpoints);
+                return Err(failure);
+            }
         };
         match outcome {
-            Outcome::Done { revision, reply } => Ok(Answer { revision, reply }),
+            Outcome::Done { revision, reply } => {
+                self.unchecked = None;
+                Ok(Answer { revision, reply })
+            }
             Outcome::NotDone { why } => Err(self.with_troubles(Failure::not_done(&why))),
             Outcome::Unknown { why } => Err(self.with_troubles(Failure::unknown(&why))),
         }

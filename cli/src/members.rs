@@ -156,10 +156,8 @@ impl Member {
 
 /// The text of an error without its number.
 fn plain(error: &io::Error) -> String {
-    match error.kind() {
-        io::ErrorKind::Other => error.to_string(),
-        kind => kind.to_string(),
-    }
+    let text = error.to_string();
+    text.split_once(" (os error ").map_or_else(|| text.clone(), |(words, _)| words.to_lowercase())
 }
 
 /// The states of all members that answered.

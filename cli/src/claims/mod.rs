@@ -5,7 +5,7 @@ mod guard;
 
 use crate::{
     arguments::Global,
-    connection::{client_options, endpoints},
+    connection::{check_ports, client_options, endpoints},
     exit::{Exit, Failure},
     output::{data, notice},
 };
@@ -77,7 +77,9 @@ struct Session<'a> {
 
 fn client(global: &Global) -> Result<PipelinedClient, Failure> {
     let options = PipelineOptions { client: client_options(global), ..PipelineOptions::default() };
-    PipelinedClient::start(&endpoints(global)?, options).map_err(|error| Failure::system("create a client", error))
+    let endpoints = endpoints(global)?;
+    check_ports(&endpoints)?;
+    PipelinedClient::start(&endpoints, options).map_err(|error| Failure::system("create a client", error))
 }
 
 fn hold(global: &Global, target: Target, arguments: &Run) -> Result<Exit, Failure> {

@@ -3,7 +3,7 @@
 use super::{arguments::Watch as Arguments, insert_bytes, insert_marks, text};
 use crate::{
     arguments::{Format, Global},
-    connection::Connection,
+    connection::{Connection, check_ports, endpoints},
     exit::{Exit, Failure},
     output::{aligned, data, notice},
 };
@@ -36,7 +36,7 @@ pub fn run(connection: &mut Connection, global: &Global, arguments: &Arguments) 
         (None, prefix) => Keys::with_prefix(prefix.as_deref().map_or(b"", OsStr::as_bytes), b"", &mut end),
     };
     let from = match arguments.from {
-        Some(revision) => Revision(revision),
+        Some(revision) => check_ports(&endpoints(global)?).map(|()| Revision(revision))?,
         None => latest(connection, keys)?.next(),
     };
     let watch = Watch { previous: global.output == Some(Format::Json), ..Watch::new(keys) };

@@ -12,7 +12,7 @@ use ios_core::{
     ids::ClusterId,
     message::{ClientRequest, ClientResponse, Report, Status},
     time::{Span, Time},
-    wire::{Encoder, FrameError, FrameReader, SmallPayloads},
+    wire::{Encoder, FrameError, FrameReader, Kind, SmallPayloads},
 };
 use std::{
     io::{self, Read, Write},
@@ -21,6 +21,9 @@ use std::{
 
 /// Longest wait for a node to report its cluster.
 const FIND_WITHIN: Span = Span::secs(1);
+
+/// The beginning of every error about a port at which something else than a member's port for clients answers.
+pub const WRONG_PORT: &str = "not a client port of Ios";
 
 /// Asks a node for its status.
 pub fn ask_status(address: impl Into<Address>, timeout: Span) -> io::Result<Status> {
@@ -173,14 +176,14 @@ fn read_response(socket: &mut TcpStream, clock: &mut Clock, deadline: Time) -> i
         }
         socket.set_read_timeout(Some(left))?;
         let read = match socket.read(&mut scratch) {
-            Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
+            Ok(0) => return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "closed by the other end")),
             Ok(read) => read,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Err(io::ErrorKind::TimedOut.into()),
             Err(error) => return Err(error),
         };
         let mut bytes = &scratch[..read];
-        if let Some(response) = reader.read(&mut bytes, &mut payloads).map_err(refused)? {
+        if let Some(response) = reader.read(&mut bytes, &mut payloads).map_err(unreadable)? {
             return Ok(response);
         }
     }
@@ -188,4 +191,17 @@ fn read_response(socket: &mut TcpStream, clock: &mut Clock, deadline: Time) -> i
 
 fn refused(error: FrameError) -> io::Error {
     io::Error::other(error.to_string())
+}
+
+/// The error for an answer that is no response. If it comes from another kind of port, the error says which.
+pub(super) fn unreadable(error: FrameError) -> io::Error {
+    let found = match error {
+        FrameError::WrongKind { actual: Kind::Peer, .. } => "it is the `peer` port of a member",
+        FrameError::Magic(b'H') => "it speaks HTTP, as the ports `http` and `etcd` do",
+        // The record type of an alert.
+        FrameError::Magic(0x15) => "it speaks TLS, as the port `etcd` may",
+        FrameError::Magic(_) => "it speaks another protocol",
+        _ => return refused(error),
+    };
+    io::Error::other(format!("{WRONG_PORT}: {found}"))
 }

@@ -18,7 +18,7 @@
 //! The pipeline has no thread of its own. [`Pipeline::turn`] sends submitted requests, waits, and collects outcomes. So
 //! a batch of answers takes one read, and the requests that follow it one write.
 
-use super::{inputs::Inputs, routes::Routes, shared_connection::SharedConnection};
+use super::{inputs::Inputs, one_shot::unreadable, routes::Routes, shared_connection::SharedConnection};
 use crate::{
     clock::Clock,
     links::{
@@ -602,7 +602,11 @@ impl Pipeline {
             self.lanes[lane].attached[endpoint.0] = None;
             self.inputs.push(lane, ClientInput::Disconnected { endpoint });
         }
-        self.troubles.insert(connection.address, lost.to_string());
+        let trouble = match lost {
+            Lost::Frame(error) => unreadable(*error).to_string(),
+            Lost::Broken(broken) => broken.to_string(),
+        };
+        self.troubles.insert(connection.address, trouble);
     }
 }
 

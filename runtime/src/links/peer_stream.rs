@@ -3,13 +3,14 @@
 use super::{pipe::Pipe, read_buffer::ReadBuffer, stream::Lost};
 use bytes::Bytes;
 use ios_core::{
+    ids::View,
     message::PeerMessage,
     options::Options,
     time::Time,
-    wire::{ECHO, Encoded, FrameError, LinkReader, Outbox, Received},
+    wire::{ECHO, Encoded, Encoder, FrameError, LinkReader, Outbox, Received},
 };
 use mio::net::TcpStream;
-use std::sync::Arc;
+use std::{io::Write, sync::Arc};
 
 /// Maximum bytes that wait for the socket. Bulk data takes at most one window of them.
 const UNSENT_MAX: usize = 16 << 20;
@@ -40,6 +41,16 @@ impl PeerStream {
             self.pipe.push_chunks(chunks);
         }
         has_room
+    }
+
+    /// Sends any peer message to a client before its connection is closed. The kind of the frame tells it that this is
+    /// the wrong port, and not a member that is down behind a proxy.
+    pub(super) fn reject_client(&mut self) {
+        let message = PeerMessage::PreVote { view: View::ZERO };
+        if let Ok(chunks) = Encoder::default().encode(&message) {
+            // If this fails, the client only sees the end of the connection.
+            let _ = self.pipe.socket().write(&chunks.concat());
+        }
     }
 
     /// Queues a bulk frame. Returns false if there is no room for it.

@@ -23,6 +23,7 @@ use super::{
     peer_stream::{Arrival, PeerStream},
     reachability::Reachability,
     read_buffer::ReadBuffer,
+    stream::Lost,
 };
 use crate::{
     log_limiter::LogLimiter,
@@ -36,6 +37,7 @@ use ios_core::{
     message::PeerMessage,
     options::Options,
     time::{Span, Time},
+    wire::{FrameError, Kind},
 };
 use mio::{
     Interest, Registry, Waker,
@@ -459,6 +461,9 @@ impl Peers {
         let mut received = std::mem::take(&mut self.received);
         let socket = self.sockets.get_mut(number).expect("the caller has it");
         let read = socket.stream.read(now, matches!(socket.stage, Stage::Up { .. }), read_buffer, &mut received);
+        if matches!(read, Err(Lost::Frame(FrameError::WrongKind { actual: Kind::Request, .. }))) {
+            socket.stream.reject_client();
+        }
         if socket.stream.pipe.is_readable() {
             list_once(&mut self.ready, &mut socket.ready, number);
         }
