@@ -85,10 +85,10 @@ groups:
           command: ios doctor
 
       - alert: IosManyElections
-        expr: increase(ios_elections_total[10m]) >= 5
+        expr: increase(ios_unplanned_elections_total[10m]) >= 5
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} took part in {{ $value | humanize }} elections within ten minutes."
+          summary: "{{ $labels.instance }} took part in {{ $value | humanize }} unplanned elections within ten minutes."
           command: ios doctor
 
       - alert: IosRestarts

@@ -27,7 +27,7 @@ const LAG_MAX: u64 = 4096;
 const SYNC_P99_MAX: Span = Span::millis(25);
 /// With a larger difference it is hard to compare the logs of several members.
 const CLOCKS_APART_MAX: Span = Span::secs(1);
-/// Elections in ten minutes. A healthy cluster elects a leader only after a failure or for maintenance.
+/// Unplanned elections in ten minutes. A healthy cluster has one only after a failure.
 const VIEWS_MAX: u64 = 5;
 /// Bytes. A disk is nearly full if less than this and less than a tenth of it is free.
 const DISK_FREE_MIN: u64 = 10 << 30;
@@ -400,9 +400,9 @@ fn long_log(subject: &Subject<'_>) -> Option<Problem> {
 
 fn unrest(subject: &Subject<'_>) -> Option<Problem> {
     let views = subject.report.host.views_lately;
-    let what =
-        || format!("it took part in {views} elections in the last {} minutes", Host::UNREST_WITHIN.0 / 60_000_000_000);
-    let next = "if no member was stopped on purpose, look for a disk, network or processor that stalls, or raise \
+    let minutes = Host::UNREST_WITHIN.0 / Span::secs(60).0;
+    let what = || format!("it took part in {views} unplanned elections in the last {minutes} minutes");
+    let next = "look for a leader that crashed, or a disk, network or processor that stalls, or raise \
                 `election_timeout`";
     (views >= VIEWS_MAX).then(|| (what(), next.into()))
 }

@@ -375,6 +375,7 @@ impl<S: Service> EventLoop<S> {
         let mut log_error = |error: &FrameError| log_unsendable(now, unsendable, error);
         let mut has_other_members = false;
         for output in out.drain(..) {
+            self.host_info.elections.observe(now, &output);
             match output {
                 Output::Send { to, message } => {
                     if let Ok(chunks) = encoder.encode(&message).inspect_err(&mut log_error) {
@@ -412,11 +413,10 @@ impl<S: Service> EventLoop<S> {
                 Output::Disk { op, action } => operations.push((op, action)),
                 Output::Note(note) => {
                     self.counters.take(&note);
-                    self.note_log.log(now, &note);
+                    self.note_log.log(now, &note, self.node.votes());
                     has_other_members |= matches!(note, Note::Entered { .. } | Note::Installed { .. });
                     match note {
                         Note::Slow { .. } => self.slow.log_requests(*begun, now, &note),
-                        Note::Promised { .. } => self.host_info.record_view(now),
                         Note::Opened { .. } | Note::Entered { .. } => {
                             log_shortened_heartbeat(self.node.shortened_heartbeat());
                         }

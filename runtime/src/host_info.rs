@@ -9,24 +9,26 @@ use crate::{
 };
 use ios_core::{
     ids::NodeId,
-    message::{Filled, Host, Storage},
+    interface::{Note, Output},
+    message::{Filled, Host, PeerMessage, Storage},
     time::{Span, Time},
 };
 use rustix::process::{Resource, getrlimit};
 use std::{
     collections::{BTreeMap, VecDeque},
     fs, io,
+    net::SocketAddr,
     path::Path,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex, OnceLock, PoisonError,
         mpsc::{RecvTimeoutError, Sender, channel},
     },
     thread,
     time::Duration,
 };
 
-/// Maximum number of view changes that are remembered. Beyond that, the exact number does not matter.
-const JOINED_MAX: usize = 64;
+/// Maximum number of elections that are remembered. Beyond that, the exact number does not matter.
+const ELECTIONS_MAX: usize = 64;
 
 /// How often disk space and memory are read.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
@@ -83,23 +85,53 @@ pub(crate) struct HostInfo {
     pub(crate) started: Time,
     /// The same as wall-clock time, in nanoseconds since 1970.
     pub(crate) started_unix_ns: u64,
-    /// When the node entered its last views.
-    pub(crate) joined: VecDeque<Time>,
+    pub(crate) elections: Elections,
+    /// Set if it listens for peers on a loopback address although they are on other machines.
+    pub(crate) loopback: Arc<OnceLock<SocketAddr>>,
+}
+
+/// Counts the elections that this member takes part in because it misses its leader. They begin with a pre-vote. A
+/// transfer of leadership, an orderly stop and a new configuration raise the view without one, and do not count.
+#[derive(Default)]
+pub(crate) struct Elections {
+    misses_leader: bool,
+    /// When the last ones were.
+    times: VecDeque<Time>,
+    /// All since the start of the process.
+    pub(crate) total: u64,
+}
+
+impl Elections {
+    /// Follows the outputs of the node.
+    #[inline]
+    pub(crate) fn observe(&mut self, now: Time, output: &Output) {
+        match output {
+            Output::Note(Note::PreVoteStarted { .. })
+            | Output::Send { message: PeerMessage::PreVoteReply { missing_leader: true, .. }, .. } => {
+                self.misses_leader = true;
+            }
+            Output::Note(Note::Leading { .. }) | Output::Send { message: PeerMessage::HeartbeatAck { .. }, .. } => {
+                self.misses_leader = false;
+            }
+            Output::Note(Note::Promised { .. }) if self.misses_leader => self.record(now),
+            _ => {}
+        }
+    }
+
+    fn record(&mut self, now: Time) {
+        if self.times.len() == ELECTIONS_MAX {
+            self.times.pop_front();
+        }
+        self.times.push_back(now);
+        self.total += 1;
+    }
 }
 
 impl HostInfo {
-    /// Records that the node has entered another view.
-    pub(crate) fn record_view(&mut self, now: Time) {
-        if self.joined.len() == JOINED_MAX {
-            self.joined.pop_front();
-        }
-        self.joined.push_back(now);
-    }
-
     /// The facts as they are now. `clients` is the number of client connections.
     pub(crate) fn report(&self, now: Time, clients: usize, sync_times: &SyncTimes, storage: Storage) -> Host {
         let Usage { disk, memory } = self.machine.latest();
-        let lately = self.joined.iter().filter(|at| now.since(**at) < Host::UNREST_WITHIN);
+        let lately = self.elections.times.iter().filter(|at| now.since(**at) < Host::UNREST_WITHIN);
         Host {
             version: crate::http::VERSION.to_owned(),
             uptime: now.since(self.started),
@@ -113,6 +145,7 @@ impl HostInfo {
             clients: Filled { used: clients as u64, limit: self.clients_max as u64 },
             files: Filled { used: self.files_wanted, limit: getrlimit(Resource::Nofile).current.unwrap_or(0) },
             storage,
+            loopback: self.loopback.get().map(SocketAddr::to_string),
         }
     }
 
@@ -204,10 +237,11 @@ mod tests {
             files_wanted: 20,
             started: Time(5),
             started_unix_ns: 0,
-            joined: VecDeque::new(),
+            elections: Elections::default(),
+            loopback: Arc::default(),
         };
         let late = Time::ZERO + Host::UNREST_WITHIN;
-        [Time(5), late, late].into_iter().for_each(|at| host_info.record_view(at));
+        [Time(5), late, late].into_iter().for_each(|at| host_info.elections.record(at));
         let mut host = host_info.report(late + Span::nanos(5), 3, &SyncTimes::default(), Storage::Writable);
         while host.memory.limit == 0 {
             thread::yield_now();
@@ -216,8 +250,8 @@ mod tests {
         assert_eq!((host.views_lately, host.uptime), (2, Host::UNREST_WITHIN));
         assert_eq!((host.clients, host.durable), (Filled { used: 3, limit: 10 }, true));
         assert!(0 < host.memory.used && host.memory.used <= host.memory.limit, "{host:?}");
-        (0..100).for_each(|_| host_info.record_view(late));
-        assert_eq!(host_info.joined.len(), JOINED_MAX);
+        (0..100).for_each(|_| host_info.elections.record(late));
+        assert_eq!(host_info.elections.times.len(), ELECTIONS_MAX);
     }
 
     #[test]

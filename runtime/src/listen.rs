@@ -8,7 +8,15 @@ use crate::{clock::Clock, log_limiter::LogLimiter, names, server::ServerError};
 use ios_core::ids::NodeId;
 use mio::net::TcpListener;
 use rustix::net::{AddressFamily, SocketType, sockopt};
-use std::{collections::BTreeMap, io, net::SocketAddr, os::fd::OwnedFd, thread, time::Duration};
+use std::{
+    collections::BTreeMap,
+    io,
+    net::SocketAddr,
+    os::fd::OwnedFd,
+    sync::{Arc, OnceLock},
+    thread,
+    time::Duration,
+};
 
 /// How long to wait before resolving or binding again.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -91,19 +99,22 @@ impl Bound {
     }
 }
 
-/// Warns if other members cannot reach this one because `announced`, the name they use, resolves to a loopback
+/// Warns if other members cannot reach this one because the name that they use resolves to a loopback
 /// `address` here. Debian, for example, maps a machine's own name to 127.0.1.1. A cluster on one machine is no reason
-/// to warn, so the names of the others are resolved too. That may take long, so a thread does it.
-pub(crate) fn warn_of_loopback(announced: &str, address: SocketAddr, peers: &BTreeMap<NodeId, String>) {
-    if !address.ip().is_loopback() {
-        return;
-    }
-    let own = announced.to_owned();
+/// to warn, so the names of the others are resolved too. That may take long, so a thread does it. It also sets
+/// `found`, for the member's report.
+pub(crate) fn check_loopback(
+    node: NodeId,
+    address: SocketAddr,
+    peers: &BTreeMap<NodeId, String>,
+    found: Arc<OnceLock<SocketAddr>>,
+) {
+    let Some(own) = peers.get(&node).filter(|_| address.ip().is_loopback()).cloned() else { return };
     let others: Vec<String> = peers.values().filter(|peer| **peer != own).cloned().collect();
     let look = move || {
         let elsewhere = others.iter().find(|other| names::resolve(other).is_ok_and(|other| !other.ip().is_loopback()));
         if let Some(other) = elsewhere {
-            let port = address.port();
+            let port = found.get_or_init(|| address).port();
             tracing::warn!(
                 name = own, %address, other,
                 "other members cannot reach this one: its name stands for a loopback address on this machine. Correct \

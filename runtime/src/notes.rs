@@ -132,8 +132,9 @@ pub(crate) struct NoteLog {
 }
 
 impl NoteLog {
-    /// Logs one event, unless the rate limit of its kind suppresses it.
-    pub(crate) fn log(&mut self, now: Time, note: &Note) {
+    /// Logs one event, unless the rate limit of its kind suppresses it. `votes` is false for a disk that has joined a
+    /// running cluster and has no vote yet.
+    pub(crate) fn log(&mut self, now: Time, note: &Note, votes: bool) {
         if log_detail(note) {
             return;
         }
@@ -147,7 +148,7 @@ impl NoteLog {
             if suppressed > 0 {
                 tracing::info!(note = NAMES[kind], suppressed, "lines like the next one were left out");
             }
-            log(note);
+            log(note, votes);
         }
     }
 }
@@ -192,7 +193,7 @@ fn log_detail(note: &Note) -> bool {
     true
 }
 
-fn log(note: &Note) {
+fn log(note: &Note, votes: bool) {
     match note {
         Note::Opened { incarnation, promised, unknown, loss } => {
             tracing::info!(%incarnation, %promised, unknown, loss, "opened");
@@ -200,6 +201,7 @@ fn log(note: &Note) {
                 tracing::warn!(unknown, loss, "the disk lost records; they are being repaired from the other members");
             }
         }
+        Note::Founded { cluster } if !votes => tracing::info!(%cluster, "joined the cluster, without a vote so far"),
         Note::Founded { cluster } => tracing::info!(%cluster, "the cluster is founded"),
         Note::Verified { peer, incarnation } => tracing::info!(%peer, %incarnation, "connected to peer"),
         Note::RefusedLink { peer, why } => {
@@ -238,10 +240,10 @@ mod tests {
         let mut log = NoteLog::default();
         let refused = |peer| Note::RefusedLink { peer: NodeId(peer), why: LinkRefusal::Cluster };
         for ms in 0..5000 {
-            log.log(Time(1) + Span::millis(ms), &refused(1));
-            log.log(Time(1) + Span::millis(ms), &Note::Ignored(Ignored::Stranger));
+            log.log(Time(1) + Span::millis(ms), &refused(1), true);
+            log.log(Time(1) + Span::millis(ms), &Note::Ignored(Ignored::Stranger), true);
         }
-        log.log(Time(1) + Span::secs(5), &refused(2));
+        log.log(Time(1) + Span::secs(5), &refused(2), true);
         let left_out: Vec<u64> = log.limits.values().map(LogLimiter::suppressed).collect();
         assert_eq!(left_out, [1989, 0]);
     }

@@ -11,7 +11,7 @@ use crate::{
         tls::{BadFile, Certificates},
     },
     event_loop::{End, EventLoop, Interfaces, Resources},
-    host_info::{HostInfo, Machine},
+    host_info::{Elections, HostInfo, Machine},
     http::HttpConfig,
     links::{
         Source,
@@ -37,7 +37,7 @@ use ios_core::{
 };
 use mio::{Interest, Poll, Waker, net::TcpListener};
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::BTreeMap,
     fmt,
     fs::File,
     io::{self, Read},
@@ -245,11 +245,15 @@ fn open<S: Service + Send>(
         files_wanted,
         started: clock.now(),
         started_unix_ns: unix_ns(),
-        joined: VecDeque::new(),
+        elections: Elections::default(),
+        loopback: Arc::default(),
     };
     let open = || open_node(config, service, seed, &mut clock, &mut directory);
     let opened = opening::serve_meanwhile(web.as_mut().filter(|_| config.http.is_some()), &mut poll, &waker, open);
     let (node, ports) = opened.map_err(system("start a thread"))??;
+    if config.listen_peers.is_none() {
+        listen::check_loopback(config.node, ports.peers.address, &config.peers, host_info.loopback.clone());
+    }
     if forgetful {
         directory.mark_forgetful().map_err(ServerError::Directory)?;
     }
@@ -479,9 +483,6 @@ impl Ports {
     fn bind(config: &ServerConfig) -> Result<Self, ServerError> {
         let announced = config.peers.get(&config.node).ok_or(ServerError::NoAddress(config.node))?;
         let peers = listen::bind(config.listen_peers.as_ref().unwrap_or(announced), "peers")?;
-        if config.listen_peers.is_none() {
-            listen::warn_of_loopback(announced, peers.address, &config.peers);
-        }
         let clients = listen::bind(&config.clients, "clients")?;
         let etcd = config.etcd.as_ref().map(|etcd| listen::bind(&etcd.address, "clients of etcd")).transpose()?;
         Ok(Self { peers, clients, etcd })

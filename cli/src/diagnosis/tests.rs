@@ -88,7 +88,7 @@ fn every_future_problem_comes_with_advice() {
     });
     check(false, "90 of at most 100 clients", |report| report.host.clients = Filled { used: 90, limit: 100 });
     check(false, "its log holds 90 of at most 100 batches", |report| report.kept = Filled { used: 90, limit: 100 });
-    check(false, "9 elections in the last 10 minutes", |report| report.host.views_lately = 9);
+    check(false, "9 unplanned elections in the last 10 minutes", |report| report.host.views_lately = 9);
     check(false, "it runs 0.0.9, n0 runs 0.1.0", |report| report.host.version = "0.0.9".to_owned());
     let next =
         "write client = \"127.0.0.1:8080\" for member 0 into /c/ios.toml, then restart it: kill 101 && ios serve";

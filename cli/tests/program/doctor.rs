@@ -93,19 +93,14 @@ fn every_irregularity_of_a_member_is_found() {
         (0..3).all(|id| cluster.status(id).is_some_and(|status| status.leader.is_some()))
     });
     fs::write(cluster.config(), config).unwrap();
-    for _ in 0..5 {
-        let to = (cluster.leader() + 1) % 3;
-        cluster.ios(&["transfer", "--to", &to.to_string()]);
-    }
 
     let found = findings(&cluster);
     let has = |node: u64, words: &str| found.iter().any(|(at, what)| *at == Some(node) && what.contains(words));
     assert!(has(0, "it may open 1000 files, but "), "{found:?}");
     assert!(has(0, "a power loss destroys writes"), "{found:?}");
     assert!(has(2, "configurations of other members: client = \"localhost:7200\" for member 0"), "{found:?}");
-    assert!((0..3).all(|node| has(node, "elections in the last 10 minutes")), "{found:?}");
     assert_eq!(has(1, "its clock is"), clock.is_some(), "{found:?}");
-    assert_eq!(found.len(), 6 + usize::from(clock.is_some()), "{found:?}");
+    assert_eq!(found.len(), 3 + usize::from(clock.is_some()), "{found:?}");
     // `faketime` leaves shared memory behind if it is killed.
     cluster.signal(1, Signal::TERM);
     cluster.wait(1);

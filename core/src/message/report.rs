@@ -117,7 +117,7 @@ pub struct Host {
     pub uptime: Span,
     /// The time of day, in nanoseconds since 1970.
     pub unix_ns: u64,
-    /// Number of views joined within the last [`Host::UNREST_WITHIN`].
+    /// Number of unplanned elections within the last [`Host::UNREST_WITHIN`]. Transfers of leadership do not count.
     pub views_lately: u64,
     /// The addresses at which the members reach each other.
     pub peer_addresses: BTreeMap<NodeId, String>,
@@ -135,6 +135,8 @@ pub struct Host {
     pub files: Filled,
     /// Whether its data directory takes writes.
     pub storage: Storage,
+    /// The loopback address on which it listens for peers, if other members are on other machines.
+    pub loopback: Option<String>,
 }
 
 /// Whether a data directory takes writes, and if not, why. The member recovers by itself from every problem except

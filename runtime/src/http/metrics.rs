@@ -93,6 +93,8 @@ fn member(page: &mut Page, page_data: &PageData<'_>) {
     page.gauge("ios_view", "The view this member is in: a number that every election raises.", status.view.round);
     let help = "Elections that this member has taken part in since it started.";
     page.counter("ios_elections_total", help, page_data.counters.get("promised"));
+    let help = "Those of them that began because the leader was missed: no transfers, no orderly stops.";
+    page.counter("ios_unplanned_elections_total", help, page_data.host_info.elections.total);
     let connected = status.reachable.iter().filter(|peer| **peer != status.node).count();
     page.gauge("ios_peers_connected", "Other members that this one is connected to.", connected);
 }
