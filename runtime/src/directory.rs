@@ -15,14 +15,16 @@
 //! with advice on what to do. The journal defines the content of the files.
 //!
 //! Directories and files are created with permissions for their owner only. If others can read an existing directory,
-//! it is used with a warning.
+//! it is used with a warning. Root must not leave files of its own in the directory of another user: see [`Owner`].
 
 mod folder;
 mod formatting;
+mod owner;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use folder::Folder;
+pub use owner::Owner;
 
 use formatting::Step;
 use ios_core::{
@@ -33,7 +35,7 @@ use ios_core::{
     recover::identity_in,
 };
 use rustix::{
-    fs::{FlockOperation, OFlags, flock},
+    fs::{Access, AtFlags, CWD, FlockOperation, OFlags, accessat, flock},
     io::Errno,
 };
 use std::{
@@ -88,6 +90,11 @@ pub enum DirectoryError {
     },
     /// Its node kept no journal, so its promises and votes are lost.
     Forgotten(PathBuf),
+    /// Root would run a member in the directory of another user.
+    OtherOwner {
+        path: PathBuf,
+        owner: Owner,
+    },
     /// A system call failed.
     Unusable {
         /// The file or directory concerned.
@@ -132,18 +139,32 @@ impl fmt::Display for DirectoryError {
                  votes and cannot rejoin its cluster. Set up a new cluster with new data directories",
                 path.display()
             ),
+            Self::OtherOwner { path, owner } => write!(
+                f,
+                "data directory {} belongs to {owner}, who could not use the files that root would write there",
+                path.display()
+            ),
             Self::Unusable { path, doing, error } => {
-                let next = match error.kind() {
-                    io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => "free some space there, and try again",
-                    _ => "check the path and its permissions",
-                };
-                write!(f, "cannot {doing} {}: {error}; {next}", path.display())
+                write!(f, "cannot {doing} {}: {error}", path.display())?;
+                next_step(path, error).map_or(Ok(()), |next| write!(f, "; {next}"))
             }
         }
     }
 }
 
 impl std::error::Error for DirectoryError {}
+
+/// What helps against an error at `path`, if the error tells.
+fn next_step(path: &Path, error: &io::Error) -> Option<String> {
+    use io::ErrorKind::{NotADirectory, NotFound, PermissionDenied, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
+    match error.kind() {
+        StorageFull | QuotaExceeded => Some("free some space there, and try again".to_owned()),
+        ReadOnlyFilesystem => Some("mount it writable, or name another directory".to_owned()),
+        NotFound | NotADirectory => Some("check the path".to_owned()),
+        PermissionDenied => owner::explain_denial(path),
+        _ => None,
+    }
+}
 
 impl Directory {
     /// Opens and locks a formatted directory.
@@ -152,7 +173,35 @@ impl Directory {
         // Formatting may have been interrupted before the identity's name was durable. And directories of the first
         // version have no folder for snapshots.
         perform(formatting::subdirectories(path))?;
-        Self::lock(path)
+        let directory = Self::lock(path)?;
+        directory.check_access(Access::READ_OK | Access::WRITE_OK)?;
+        Ok(directory)
+    }
+
+    /// Refuses root a directory of another user. A member checks this before it writes anything.
+    pub fn check_owner(path: &Path) -> Result<(), DirectoryError> {
+        match Owner::other_than_root(path) {
+            Some(owner) => Err(DirectoryError::OtherOwner { path: path.to_owned(), owner }),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks the permissions of all files at once. The journal would take a file that it may not read for a damaged
+    /// one. Other errors are left to the journal: a member can start on a read-only file system, for example.
+    fn check_access(&self, access: Access) -> Result<(), DirectoryError> {
+        let mut paths = vec![self.path.clone(), self.path.join(IDENTITY)];
+        for directory in [LOG, SNAPSHOTS] {
+            let names = names_in(&self.path.join(directory)).unwrap_or_default();
+            let files = names.iter().filter_map(|name| file_named(directory, name));
+            paths.push(self.path.join(directory));
+            paths.extend(files.map(|file| self.path.join(file.to_string())));
+        }
+        let check = |path: &Path, access| match accessat(CWD, path, access, AtFlags::EACCESS) {
+            Err(error @ Errno::ACCESS) => Err(unusable(path, "open")(error.into())),
+            _ => Ok(()),
+        };
+        check(&self.path.join(GENESIS), Access::READ_OK)?;
+        paths.iter().try_for_each(|path| check(path, access))
     }
 
     /// Opens a formatted directory without changing it, even on a read-only file system. Its member cannot run
@@ -168,7 +217,9 @@ impl Directory {
         if let Some(lock) = &lock {
             lock_file(path, lock, FlockOperation::NonBlockingLockShared, LOCK_PATIENCE)?;
         }
-        Self::at(path, lock)
+        let directory = Self::at(path, lock)?;
+        directory.check_access(Access::READ_OK)?;
+        Ok(directory)
     }
 
     /// Marks the directory as used without a journal: it cannot be opened again.

@@ -4,7 +4,7 @@ pub use crate::links::clients::ClientLimits;
 
 use crate::{
     clock::{Clock, unix_ns},
-    directory::{Directory, DirectoryError},
+    directory::{Directory, DirectoryError, Owner},
     disk::{Disk, Files, Persistence},
     etcd::{
         self, EtcdConfig, EtcdPort,
@@ -225,6 +225,7 @@ fn open<S: Service + Send>(
     let (limits, http_max) = limit_connections(config.limits, speaks_http, files_wanted);
     let tls = config.etcd.as_ref().and_then(|etcd| etcd.tls.clone());
     let certificates = tls.map(Certificates::watch).transpose().map_err(ServerError::Tls)?;
+    Directory::check_owner(&config.data).map_err(ServerError::Directory)?;
     let mut directory = Directory::open(&config.data).map_err(ServerError::Directory)?;
     let mut clock = Clock::default();
     let mut poll = Poll::new().map_err(system("make a poll"))?;
@@ -378,6 +379,18 @@ pub fn seal(data: &Path) -> Result<(), ServerError> {
     let action = journal::seal(&mut directory, written)
         .map_err(|error| ServerError::Open { data: data.to_owned(), error: OpenError::Journal(error) })?;
     perform(&directory, None, action)
+}
+
+/// Runs `write`, which formats or changes a data directory. If root does that in the directory of another user, that
+/// user gets the files, even those of a failed attempt, and is returned.
+pub fn write_for_owner(
+    data: &Path,
+    write: impl FnOnce() -> Result<(), ServerError>,
+) -> Result<Option<Owner>, ServerError> {
+    let owner = Owner::other_than_root(data);
+    let written = write();
+    let given = owner.map_or(Ok(()), |owner| owner.take_over(data)).map_err(ServerError::Directory);
+    written.and(given).map(|()| owner)
 }
 
 /// Performs the operations that format a directory. Only restoring a backup needs others than that for the identity.

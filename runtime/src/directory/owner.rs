@@ -1,0 +1,123 @@
+//! The user to whom a data directory belongs.
+//!
+//! Files are created for their owner only, so a service cannot start with files that root has left in its directory.
+//! Therefore root runs no member in the directory of another user. Commands that write once, such as a restore, give
+//! their files to that user instead, who may be unable to run them, as a dynamic user of systemd is.
+
+use super::{DirectoryError, GENESIS, IDENTITY, JOINING, LOCK, LOG, SNAPSHOTS, file_named, formatting, unusable};
+use rustix::{
+    fs::{AtFlags, CWD, Dir, Gid, Mode, OFlags, Uid, chownat, fchown, openat},
+    io::Errno,
+    process::{getegid, geteuid},
+};
+use std::{
+    fmt,
+    fs::{self, File, Metadata},
+    io,
+    os::{
+        fd::{AsFd, OwnedFd},
+        unix::fs::MetadataExt,
+    },
+    path::{Path, PathBuf},
+};
+
+/// A user and a group, by their numbers.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Owner {
+    pub user: u32,
+    pub group: u32,
+}
+
+impl Owner {
+    /// The owner of a data directory, if this process runs as root and that is another user. A
+    /// directory that does not exist yet belongs to the owner of the one above.
+    pub fn other_than_root(data: &Path) -> Option<Self> {
+        if !geteuid().is_root() {
+            return None;
+        }
+        let (directory, metadata) = nearest(data)?;
+        // The root of a volume may belong to root, and the files in it to the service.
+        let identity = fs::metadata(data.join(IDENTITY)).ok();
+        let owner = identity.iter().chain([&metadata]).map(Self::of).find(|owner| owner.user != 0)?;
+        (!owner.gets_new_files(&directory)).then_some(owner)
+    }
+
+    fn of(metadata: &Metadata) -> Self {
+        Self { user: metadata.uid(), group: metadata.gid() }
+    }
+
+    /// Whether the file system gives root's new files to this user anyway, as NFS with `root_squash` does.
+    fn gets_new_files(self, directory: &Path) -> bool {
+        let path = directory.join(format!(".ios-owner-{}", std::process::id()));
+        let Ok(file) = File::create_new(&path) else { return false };
+        fs::remove_file(&path).and_then(|()| file.metadata()).is_ok_and(|created| created.uid() == self.user)
+    }
+
+    /// Gives a data directory and the files of its member to this owner.
+    pub(crate) fn take_over(self, data: &Path) -> Result<(), DirectoryError> {
+        match self.change_owner(data) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(unusable(data, "change the owner of")(error)),
+            _ => Ok(()),
+        }
+    }
+
+    /// The owner can replace names by links meanwhile. So this works through handles, and only on a member's names.
+    fn change_owner(self, data: &Path) -> io::Result<()> {
+        let (user, group) = (Some(Uid::from_raw(self.user)), Some(Gid::from_raw(self.group)));
+        let change = |directory: &OwnedFd, name: &str| chownat(directory, name, user, group, AtFlags::SYMLINK_NOFOLLOW);
+        let (top, names) = list(CWD, data, OFlags::empty())?;
+        if names.iter().all(|name| name != LOCK) {
+            // The command has refused the directory before it wrote anything.
+            return Ok(());
+        }
+        let known = [LOCK, IDENTITY, GENESIS, JOINING, formatting::UNFINISHED, LOG, SNAPSHOTS];
+        for name in names.iter().filter(|name| known.contains(&name.as_str())) {
+            if [LOG, SNAPSHOTS].contains(&name.as_str()) {
+                let (below, files) = list(&top, Path::new(name), OFlags::NOFOLLOW)?;
+                let mut files = files.iter().filter(|file| file_named(name, file).is_some());
+                files.try_for_each(|file| change(&below, file))?;
+            }
+            change(&top, name)?;
+        }
+        let is_ours = |name: &String| known.contains(&name.as_str()) || [".", ".."].contains(&name.as_str());
+        if names.iter().all(is_ours) {
+            fchown(&top, user, group)?;
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Display for Owner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let users = fs::read_to_string("/etc/passwd").unwrap_or_default();
+        let number = self.user.to_string();
+        let line = users.lines().find(|line| line.split(':').nth(2) == Some(&number));
+        write!(f, "user {}", line.and_then(|line| line.split(':').next()).unwrap_or(&number))
+    }
+}
+
+/// Opens a directory and reads its names.
+fn list(above: impl AsFd, path: &Path, flags: OFlags) -> Result<(OwnedFd, Vec<String>), Errno> {
+    let directory = openat(above, path, flags | OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
+    let names = Dir::read_from(&directory)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
+    let names = names.collect::<Result<_, Errno>>()?;
+    Ok((directory, names))
+}
+
+/// The path itself if it can be looked up, otherwise the nearest directory above it that can.
+fn nearest(path: &Path) -> Option<(PathBuf, Metadata)> {
+    let path = std::path::absolute(path).ok()?;
+    path.ancestors().find_map(|path| Some((path.to_owned(), fs::metadata(path).ok()?)))
+}
+
+/// The owner and the permissions that keep this process from `path`.
+pub(super) fn explain_denial(path: &Path) -> Option<String> {
+    let (path, metadata) = nearest(path)?;
+    let (owner, own) = (Owner::of(&metadata), Owner { user: geteuid().as_raw(), group: getegid().as_raw() });
+    let (path, mode) = (path.display(), metadata.mode() & 0o777);
+    Some(if owner.user == own.user {
+        format!("{path} has the permissions {mode:03o}")
+    } else {
+        format!("{path} belongs to {owner} with the permissions {mode:03o}, and this process runs as {own}")
+    })
+}
