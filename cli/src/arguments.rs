@@ -322,9 +322,9 @@ impl Command {
 /// Options that select a member and its data directory.
 #[derive(Args, Clone, Debug)]
 pub struct MemberArguments {
-    /// Id of the member
-    #[arg(long, value_name = "N", default_value = "0", value_parser = node)]
-    pub id: NodeId,
+    /// Id of the member. Required if the configuration lists several
+    #[arg(long, value_name = "N", value_parser = node)]
+    pub id: Option<NodeId>,
     /// Data directory of the member [default: ./ios-data-N]
     #[arg(long, value_name = "DIR", env = "IOS_DATA")]
     pub data: Option<PathBuf>,

@@ -2,6 +2,7 @@
 //!
 //! Answers go to stdout, notices and errors to stderr. The exit code tells scripts the outcome ([`exit::Exit`]).
 
+mod address_checks;
 mod allocator;
 mod arguments;
 mod backup;

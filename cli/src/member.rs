@@ -1,8 +1,9 @@
 //! `ios member`: lists the members of a running cluster, and adds, replaces, moves and removes them.
 
 use crate::{
+    address_checks::check_change,
     arguments::{Format, Global, address, node},
-    cluster::{edit, operator, print_epoch},
+    cluster::{operator, print_epoch},
     exit::{Exit, Failure},
     members::ask_all,
     output::{columns, data, line, notice},
@@ -29,7 +30,8 @@ pub enum MemberCommand {
     Add {
         #[command(flatten)]
         members: Members,
-        /// Add them even if the cluster then stops when one of them fails, as a cluster of two does
+        /// Add them even if the cluster then stops when one of them fails, as a cluster of two does, or if their
+        /// addresses do not work from this machine
         #[arg(long)]
         force: bool,
     },
@@ -77,6 +79,9 @@ pub struct Move {
     /// Its address for clients of etcd
     #[arg(long, group = "addresses", value_name = "HOST:PORT", value_parser = address)]
     etcd: Option<String>,
+    /// Accept addresses that do not work from this machine, such as those of a machine that is not up yet
+    #[arg(long)]
+    force: bool,
 }
 
 /// The role of a member whose disk has no vote, in its status.
@@ -88,11 +93,19 @@ pub fn run(global: &Global, command: &MemberCommand) -> Result<Exit, Failure> {
         MemberCommand::Add { members, force } => (Edit { add: members.ids(), ..members.edit() }, force),
         MemberCommand::Remove(members) => (Edit { remove: members.ids(), ..members.edit() }, false),
         MemberCommand::Replace { id } => (Edit { replace: NodeSet::only(id), ..Edit::default() }, false),
-        MemberCommand::Move(Move { id, peer, client, etcd }) => {
+        MemberCommand::Move(Move { id, peer, client, etcd, .. }) => {
             (Edit { moves: [(id, Addresses { peer, client, etcd })].into(), ..Edit::default() }, false)
         }
     };
-    let changed = edit(global, &wanted, force)?;
+    let skips_checks = force || matches!(command, MemberCommand::Move(Move { force: true, .. }));
+    let changed = operator(global)?.change_if(&wanted, force, |roster, change| match check_change(roster, change) {
+        // A replacement restores the redundancy of the cluster, so it is never held up.
+        Err(why) if skips_checks || !wanted.replace.is_empty() => {
+            notice(format_args!("warning: {why}"));
+            Ok(())
+        }
+        checked => checked.map_err(|why| format!("{why}. If the address is right all the same, add --force")),
+    })?;
     if global.output == Some(Format::Json) {
         let Roster { in_force, .. } = &changed.after;
         let members = rows(&changed.after, &BTreeMap::new()).map(|row| row.json());

@@ -1,7 +1,7 @@
 //! `ios init` formats the data directory of a member, `ios serve` runs the member.
 
 use crate::{
-    allocator,
+    address_checks, allocator,
     arguments::{Global, MemberArguments, Serve},
     config::{ClusterFile, Listen, Replace},
     connection::file,
@@ -10,7 +10,7 @@ use crate::{
     new_disk::{self, NewDisk},
     nonblocking_output,
     output::notice,
-    shell_commands::{ServeCommand, find_listener, quoted},
+    shell_commands::{ServeCommand, absolute_text, as_user, find_listener, own_command, quoted},
 };
 use ios_core::{
     ids::NodeId,
@@ -46,25 +46,29 @@ const STOP_WITHIN: Duration = Duration::from_secs(20);
 
 pub fn init(global: &Global, arguments: &MemberArguments) -> Result<Exit, Failure> {
     let file = file(global)?;
-    check_member(&file, arguments.id, global)?;
-    let data = data(arguments);
+    let id = member_id(&file, arguments, global)?;
+    let data = data(arguments, id);
     let (config, listen) = (global.config.as_deref(), Listen::default());
-    let command = ServeCommand { id: arguments.id, config, data: &data, listen: &listen, log: None };
-    server::format(&data, arguments.id, &file.configuration).map_err(|error| start_error(error, &file, &command))?;
-    notice(format_args!(
-        "formatted {} for member {} of a cluster of {}",
-        data.display(),
-        arguments.id,
-        file.members.len()
-    ));
+    let command = ServeCommand { id, config, data: &data, listen: &listen, log: None };
+    let formatted = write_for_owner(&data, || server::format(&data, id, &file.configuration));
+    formatted.map_err(|error| start_error(error, &file, &command))?;
+    notice(format_args!("formatted {} for member {id} of a cluster of {}", data.display(), file.members.len()));
+    address_checks::warn_of_other_machine(&file, id);
     Ok(Exit::Ok)
+}
+
+/// Runs a command that writes into a data directory once. If root does that for another user, says who has the files.
+pub fn write_for_owner(data: &Path, write: impl FnOnce() -> Result<(), ServerError>) -> Result<(), ServerError> {
+    if let Some(owner) = server::write_for_owner(data, write)? {
+        notice(format_args!("the files in {} belong to {owner}, like the directory around them", data.display()));
+    }
+    Ok(())
 }
 
 /// Runs a member until it is told to stop, or until a fault ends it.
 pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, Failure> {
     let mut file = file(global)?;
-    let id = serve.member.id;
-    check_member(&file, id, global)?;
+    let id = member_id(&file, &serve.member, global)?;
     let Serve { listen_peer: peer, listen_client: client, http, etcd, .. } = serve.clone();
     let listen = Listen { peer, client, http, etcd };
     file.listen(id, listen.clone()).map_err(|why| Failure::new(Exit::Usage, why))?;
@@ -75,16 +79,17 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, Failure> {
     if serve.until_eof {
         stop_at_end_of_input(stopper.clone())?;
     }
-    let data = data(&serve.member);
+    let data = data(&serve.member, id);
     let (config, log) = (global.config.as_deref(), global.log.as_deref());
     let command = ServeCommand { id, config, data: &data, listen: &listen, log };
     new_disk::check_options(serve, &file, &command)?;
+    let directory_error = |error| start_error(ServerError::Directory(error), &file, &command);
+    Directory::check_owner(&data).map_err(directory_error)?;
     let join = match (&serve.join, file.replace) {
         (None, Replace::Auto) => new_disk::await_cluster(global, &config_of(&file, id, data.clone()), &command)?,
         (given, _) => given.clone(),
     };
-    let is_new = (serve.init || join.is_some())
-        && Directory::is_blank(&data).map_err(|error| Failure::server(ServerError::Directory(error)))?;
+    let is_new = (serve.init || join.is_some()) && Directory::is_blank(&data).map_err(directory_error)?;
     if is_new {
         let formatted = match &join {
             Some(running) => {
@@ -111,11 +116,16 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, Failure> {
     let server = server.map_err(|error| start_error(error, &file, &command))?;
     stopper.set(server.stopper()).expect("there is one server");
     thread("free memory", allocator::return_free_memory)?;
-    if let Some(disk) = NewDisk::of(global, serve, &file, &data) {
+    if let Some(disk) = NewDisk::of(global, serve, &file, id, &data) {
         thread("new disk", move || disk.get_vote())?;
     }
     let ended = server.join().map_err(|_| Failure::new(Exit::Invariant, "the member panicked"))?;
-    match ended.end {
+    exit_of(ended.end, &file, &command)
+}
+
+/// The exit code of a member that has ended, or its error with the command that helps.
+fn exit_of(end: End, file: &ClusterFile, command: &ServeCommand<'_>) -> Result<Exit, Failure> {
+    match end {
         End::Stopped => Ok(Exit::Ok),
         End::Fenced(fault @ Fault::Removed { .. }) => {
             tracing::info!("{fault}");
@@ -126,7 +136,7 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, Failure> {
             if matches!(fault, Fault::Disk { .. }) {
                 failure.message.extend(command.text().map(|text| format!(": {text}")));
             }
-            failure.message.extend(new_disk::advice::after_fence(&fault, &file, &command));
+            failure.message.extend(new_disk::advice::after_fence(&fault, file, command));
             Err(failure)
         }
         End::Poll(error) => Err(Failure::system("wait for events", error)),
@@ -165,7 +175,8 @@ fn start_error(error: ServerError, file: &ClusterFile, command: &ServeCommand<'_
         _ => None,
     };
     let is_new = matches!(&error, ServerError::Directory(Missing(_) | Blank(_)));
-    let replacement = new_disk::advice::after_start(&error, file, command);
+    let replacement =
+        new_disk::advice::after_start(&error, file, command).or_else(|| ownership_advice(&error, command));
     let mut failure = Failure::server(error);
     if is_new && command.config.is_none() {
         failure.message += ", and without --config its cluster has one member";
@@ -173,6 +184,26 @@ fn start_error(error: ServerError, file: &ClusterFile, command: &ServeCommand<'_
     failure.message.extend(next.into_iter().flat_map(|next| [": ".to_owned(), next]));
     failure.message.extend(replacement);
     failure
+}
+
+/// Lines to append to the error of a process that runs as another user than the data directory needs.
+fn ownership_advice(error: &ServerError, command: &ServeCommand<'_>) -> Option<String> {
+    let data = quoted(&absolute_text(command.data)?);
+    let (user, group) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
+    let take = format!("mkdir -p {data} && chown -R {user}:{group} {data}/ && chmod -R u+rwX,o-rwx {data}/");
+    match error {
+        ServerError::Directory(DirectoryError::OtherOwner { owner, .. }) => Some(format!(
+            "\nIf systemd runs this member, use its service, such as:\n  systemctl restart ios\nOtherwise run it as \
+             {owner}:\n  {}\nOnly if root is to run it from now on:\n  {take}",
+            as_user(*owner, &own_command())
+        )),
+        ServerError::Directory(DirectoryError::Unusable { error, .. })
+            if error.kind() == io::ErrorKind::PermissionDenied && user != 0 =>
+        {
+            Some(format!("\nIf this user is to run the member, give it the data directory, as root:\n  {take}"))
+        }
+        _ => None,
+    }
 }
 
 /// Starts a member in this process, for `ios bench`.
@@ -217,12 +248,23 @@ fn config_of(file: &ClusterFile, id: NodeId, data: PathBuf) -> ServerConfig {
     }
 }
 
-/// Checks that the configuration has this member.
-pub fn check_member(file: &ClusterFile, id: NodeId, global: &Global) -> Result<(), Failure> {
-    if file.member(id).is_some() {
-        return Ok(());
-    }
+/// The member that `--id` names. It has no default among several: each machine would become the same member.
+pub fn member_id(file: &ClusterFile, arguments: &MemberArguments, global: &Global) -> Result<NodeId, Failure> {
     let known: Vec<String> = file.members.iter().map(|member| member.id.0.to_string()).collect();
+    let id = match (arguments.id, &file.members[..]) {
+        (Some(id), _) => id,
+        (None, [only]) => only.id,
+        (None, _) => {
+            let mut message = format!("--id is missing: the configuration lists the members {}", known.join(", "));
+            if let [here] = address_checks::members_here(file)[..] {
+                message += &format!(". This machine has the address of {here}: {} --id {}", own_command(), here.0);
+            }
+            return Err(Failure::new(Exit::Usage, message));
+        }
+    };
+    if file.member(id).is_some() {
+        return Ok(id);
+    }
     let whose = match &global.config {
         Some(path) => format!("{} lists", path.display()),
         None => "choose a configuration with --config; the built-in one has only member".to_owned(),
@@ -235,8 +277,8 @@ pub fn check_member(file: &ClusterFile, id: NodeId, global: &Global) -> Result<(
 }
 
 /// The data directory that the options name.
-pub fn data(arguments: &MemberArguments) -> PathBuf {
-    arguments.data.clone().unwrap_or_else(|| PathBuf::from(format!("ios-data-{}", arguments.id.0)))
+pub fn data(arguments: &MemberArguments, id: NodeId) -> PathBuf {
+    arguments.data.clone().unwrap_or_else(|| PathBuf::from(format!("ios-data-{}", id.0)))
 }
 
 /// Ends the whole process when any thread panics: a member must not continue in part.

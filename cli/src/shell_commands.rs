@@ -5,6 +5,7 @@
 
 use crate::config::{self, Listen};
 use ios_core::{ids::NodeId, message::Launch};
+use runtime::directory::Owner;
 use std::{
     env, fs,
     path::{Path, absolute},
@@ -56,9 +57,14 @@ impl ServeCommand<'_> {
     /// The description of this process that is sent to other members. `client` is its address for clients.
     pub fn describe(&self, client: Option<&String>) -> Option<Launch> {
         let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-        let by_systemd = std::os::unix::process::parent_id() == 1 && env::var_os("INVOCATION_ID").is_some();
-        let (start, stop) = match service(&groups).filter(|_| by_systemd) {
-            Some(service) => (format!("systemctl start {service}"), format!("systemctl stop {service}")),
+        let is_main_process = match env::var_os("SYSTEMD_EXEC_PID") {
+            Some(pid) => pid == *std::process::id().to_string(),
+            // Before version 248 of systemd.
+            None => std::os::unix::process::parent_id() == 1,
+        };
+        let service = service(&groups, is_main_process).filter(|_| env::var_os("INVOCATION_ID").is_some());
+        let (start, stop) = match service {
+            Some((systemctl, unit)) => (format!("{systemctl} restart {unit}"), format!("{systemctl} stop {unit}")),
             None => (self.text()?, format!("kill {}", std::process::id())),
         };
         let launch = Launch {
@@ -105,10 +111,30 @@ pub fn program() -> String {
     if is_own { "ios".to_owned() } else { own.display().to_string() }
 }
 
-/// The systemd service in the text of `/proc/self/cgroup`, if there is one.
-fn service(groups: &str) -> Option<&str> {
-    let service = groups.lines().filter_map(|line| line.rsplit('/').next()).find(|name| name.ends_with(".service"));
-    service.filter(|name| quoted(name) == **name)
+/// The systemd service that runs this member, from the text of `/proc/self/cgroup`, and the command that controls it.
+/// A terminal or a CI runner may be a service too. So behind a wrapper, only a service named after Ios counts.
+fn service(groups: &str, is_main_process: bool) -> Option<(&'static str, &str)> {
+    let (above, unit) =
+        groups.lines().filter_map(|line| line.rsplit_once('/')).find(|it| it.1.ends_with(".service"))?;
+    let is_named = unit.split(['-', '_', '@', '.']).any(|word| word == "ios");
+    let systemctl = if above.contains("/user@") { "systemctl --user" } else { "systemctl" };
+    ((is_main_process || is_named) && quoted(unit) == unit).then_some((systemctl, unit))
+}
+
+/// Whether the command that starts a member goes through systemd.
+pub fn is_service(start: &str) -> bool {
+    start.starts_with("systemctl ")
+}
+
+/// A command with which root runs `command` as another user, who needs no entry in `/etc/passwd`.
+pub fn as_user(Owner { user, group }: Owner, command: &str) -> String {
+    format!("setpriv --reuid={user} --regid={group} --clear-groups env {command}")
+}
+
+/// The command line of this process.
+pub fn own_command() -> String {
+    let arguments = env::args_os().skip(1).map(|word| quoted(&word.to_string_lossy()));
+    [quoted(&program())].into_iter().chain(arguments).collect::<Vec<_>>().join(" ")
 }
 
 #[cfg(test)]
@@ -130,8 +156,12 @@ mod tests {
 
     #[test]
     fn a_systemd_service_is_distinguished_from_a_login_session() {
-        assert_eq!(service("0::/system.slice/ios.service\n"), Some("ios.service"));
-        assert_eq!(service("0::/system.slice/system-ios.slice/ios@0.service\n"), Some("ios@0.service"));
-        assert_eq!(service("0::/user.slice/user-0.slice/session-3.scope\n"), None);
+        assert_eq!(service("0::/system.slice/store.service\n", true), Some(("systemctl", "store.service")));
+        let wrapped = service("0::/system.slice/system-ios.slice/ios@0.service\n", false);
+        assert_eq!(wrapped, Some(("systemctl", "ios@0.service")));
+        let of_user = service("0::/user.slice/user-7.slice/user@7.service/app.slice/ios.service\n", true);
+        assert_eq!(of_user, Some(("systemctl --user", "ios.service")));
+        assert_eq!(service("0::/system.slice/gitlab-runner.service\n", false), None);
+        assert_eq!(service("0::/user.slice/user-0.slice/session-3.scope\n", true), None);
     }
 }

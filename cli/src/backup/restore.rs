@@ -10,7 +10,7 @@ use crate::{
     connection,
     exit::{Exit, Failure},
     output::notice,
-    serve::{check_member, data},
+    serve::{data, member_id, write_for_owner},
     shell_commands::ServeCommand,
 };
 use ios_core::backup::DISTANCE;
@@ -21,16 +21,16 @@ use runtime::{
 
 pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, Failure> {
     let config = connection::file(global)?;
-    let id = arguments.member.id;
-    check_member(&config, id, global)?;
-    let data = data(&arguments.member);
+    let id = member_id(&config, &arguments.member, global)?;
+    let data = data(&arguments.member, id);
     let Backup { head, state, configuration } = file::read(&arguments.file, &config.configuration)?;
     let (theirs, ours) = (&configuration.application, &config.configuration.draft().application);
     if theirs != ours {
         let message = format!("the backup is of a cluster with application = \"{theirs}\", not \"{ours}\"");
         return Err(Failure::new(Exit::Usage, message));
     }
-    let restored = server::restore(&data, id, &config.configuration, state, arguments.generation);
+    let restored =
+        write_for_owner(&data, || server::restore(&data, id, &config.configuration, state, arguments.generation));
     restored.map_err(|error| match error {
         ServerError::Directory(DirectoryError::Formatted(path)) => {
             let path = path.display();

@@ -109,8 +109,7 @@ enum Wait {
 
 impl NewDisk {
     /// `None` if the directory has founded its cluster, or has had its vote.
-    pub fn of(global: &Global, serve: &Serve, file: &ClusterFile, data: &Path) -> Option<Self> {
-        let id = serve.member.id;
+    pub fn of(global: &Global, serve: &Serve, file: &ClusterFile, id: NodeId, data: &Path) -> Option<Self> {
         let wait = match file.replace {
             _ if serve.replace => Wait::Log,
             Replace::Auto => Wait::Silence(file.replace_after),

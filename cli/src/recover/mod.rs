@@ -15,7 +15,7 @@ use crate::{
     exit::{Exit, Failure},
     members::{self, leader_of},
     output::{columns, data, notice},
-    serve::application,
+    serve::{application, write_for_owner},
     shell_commands::{absolute_text, program, quoted},
 };
 use arguments::{Build, Recover};
@@ -57,7 +57,7 @@ fn seal(global: &Global, path: &Path) -> Result<Exit, Failure> {
         );
         return Err(Failure::new(Exit::NotDone, message));
     }
-    server::seal(path).map_err(Failure::server)?;
+    write_for_owner(path, || server::seal(path)).map_err(Failure::server)?;
     data(format!("{node} is sealed: it never votes again\n").as_bytes())?;
     notice("when the disks of all members that are left are sealed, name them all in one command:");
     notice(format_args!("  {}", build_command(global, &[path.to_owned()], Path::new("recovered.ios"))));

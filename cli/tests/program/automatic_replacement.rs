@@ -108,7 +108,7 @@ fn members_without_any_data_wait_until_each_is_formatted() {
 fn init_is_refused() {
     let cluster = Cluster::prepare(3, AUTO);
     for data in [cluster.root.path().join("empty"), cluster.data(0)] {
-        let refused = cluster.command(&["serve", "--init"]).arg("--data").arg(&data).output().unwrap();
+        let refused = cluster.command(&["serve", "--id", "0", "--init"]).arg("--data").arg(&data).output().unwrap();
         let why = String::from_utf8_lossy(&refused.stderr).into_owned();
         assert!(refused.status.code() == Some(2) && why.contains("--init cannot be used with replace"), "{why}");
         assert!(why.contains(&format!(" init --id 0 --config {}", cluster.config().display())), "{why}");

@@ -24,7 +24,7 @@ fn refused(arguments: &[&str], code: i32, words: &[&str]) {
     check_refusal(command.args(arguments), code, words);
 }
 
-fn check_refusal(command: &mut Command, code: i32, words: &[&str]) {
+pub fn check_refusal(command: &mut Command, code: i32, words: &[&str]) {
     let output = command.output().unwrap();
     let stderr = String::from_utf8(output.stderr).unwrap();
     let errors: Vec<&str> = stderr.lines().filter(|line| line.starts_with("ios: ")).collect();
@@ -149,7 +149,15 @@ fn a_data_directory_of_another_node_or_cluster_is_refused() {
     fs::write(&other, format!("[cluster]\nwindow = 3\n{}", fs::read_to_string(cluster.config()).unwrap())).unwrap();
     check_refusal(&mut serve(&other, "0", 0), 10, &["configuration"]);
     refused(
-        &["init", "--config", cluster.config().to_str().unwrap(), "--data", cluster.data(1).to_str().unwrap()],
+        &[
+            "init",
+            "--id",
+            "0",
+            "--config",
+            cluster.config().to_str().unwrap(),
+            "--data",
+            cluster.data(1).to_str().unwrap(),
+        ],
         2,
         &["Formatting it would destroy that", "start the member without formatting: "],
     );

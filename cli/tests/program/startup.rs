@@ -147,7 +147,8 @@ impl SingleMember {
     fn serve(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(IOS);
         clean(&mut command);
-        command.args(["serve", "--init", "--data"]).arg(self.root.path().join("n0")).arg("--config").arg(&self.config);
+        command.args(["serve", "--id", "0", "--init", "--data"]).arg(self.root.path().join("n0"));
+        command.arg("--config").arg(&self.config);
         command.args(arguments).stdin(Stdio::null()).stderr(File::create(self.log_path()).unwrap());
         command
     }

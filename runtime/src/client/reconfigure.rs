@@ -115,6 +115,18 @@ impl Operator {
     /// Carries out `edit`. A refusal is reported only when the time is over, because its reason may end: a new disk
     /// catches up, or an election is decided. With `force`, the new quorums may depend on a new disk.
     pub fn change(&mut self, edit: &Edit, force: bool) -> Result<Changed, ChangeError> {
+        self.change_if(edit, force, |_, _| Ok(()))
+    }
+
+    /// Like [`Operator::change`], but gives up if `check` refuses the change. That is called once, before the change is
+    /// first proposed.
+    pub fn change_if(
+        &mut self,
+        edit: &Edit,
+        force: bool,
+        check: impl FnOnce(&Roster, &Change) -> Result<(), String>,
+    ) -> Result<Changed, ChangeError> {
+        let mut check = Some(check);
         let mut first: Option<Roster> = None;
         loop {
             let roster = self.roster()?;
@@ -125,10 +137,13 @@ impl Operator {
                     ChangeError::Unreachable([&self.troubles[..], &["see `ios doctor`".to_owned()]].concat().join("; "))
                 }
                 Ok(None) => return Ok(Changed { before: roster.clone(), after: roster }),
-                Ok(Some(change)) => match self.propose(&roster, &change, force) {
-                    Ok(()) => return Ok(Changed { before: before.clone(), after: self.await_epoch(&change)? }),
-                    Err(why) => ChangeError::NotDone(why),
-                },
+                Ok(Some(change)) => {
+                    check.take().map_or(Ok(()), |check| check(&roster, &change)).map_err(ChangeError::NotDone)?;
+                    match self.propose(&roster, &change, force) {
+                        Ok(()) => return Ok(Changed { before: before.clone(), after: self.await_epoch(&change)? }),
+                        Err(why) => ChangeError::NotDone(why),
+                    }
+                }
                 Err(error @ EditError::NotJoined(_)) => ChangeError::Edit(error),
                 Err(error) => return Err(ChangeError::Edit(error)),
             };

@@ -1,0 +1,141 @@
+//! Tries the addresses of members before a command accepts them.
+
+use crate::{config::ClusterFile, output::notice};
+use ios_core::{
+    configuration::Change,
+    ids::NodeId,
+    membership::{Addresses, Roster},
+    message::{ClientRequest, ClientResponse},
+    time::Span,
+};
+use runtime::{
+    client::{AskError, WRONG_PORT, ask},
+    names::Address,
+};
+use std::{
+    io,
+    net::{IpAddr, UdpSocket},
+    time::Duration,
+};
+
+/// Longest wait for a name server, and for the answer at an address.
+const TIMEOUT: Span = Span::secs(2);
+
+fn resolve(address: &str) -> io::Result<IpAddr> {
+    Address::from(address).find(Duration::from_nanos(TIMEOUT.0)).map(|found| found[0].ip())
+}
+
+/// The members whose peer address belongs to this machine.
+pub fn members_here(file: &ClusterFile) -> Vec<NodeId> {
+    // Only an address of this machine can be bound.
+    let is_here = |peer: &str| resolve(peer).is_ok_and(|ip| UdpSocket::bind((ip, 0)).is_ok());
+    std::thread::scope(|scope| {
+        let lookups: Vec<_> = file.members.iter().map(|it| (it.id, scope.spawn(|| is_here(&it.peer)))).collect();
+        lookups.into_iter().filter_map(|(id, is_here)| is_here.join().ok()?.then_some(id)).collect()
+    })
+}
+
+/// Warns if a directory was formatted on the machine of another member. That is no error: it may be copied later.
+pub fn warn_of_other_machine(file: &ClusterFile, id: NodeId) {
+    if file.members.len() > 1
+        && let [here] = members_here(file)[..]
+        && here != id
+    {
+        notice(format_args!(
+            "warning: this machine has the address of {here}, not that of {id}. If it is to run {here}, delete the new \
+             directory, and use --id {}",
+            here.0
+        ));
+    }
+}
+
+/// The kinds of ports that the cluster records for a member.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Port {
+    Peer,
+    Client,
+    Etcd,
+}
+
+impl Port {
+    fn key(self) -> &'static str {
+        match self {
+            Port::Peer => "peer",
+            Port::Client => "client",
+            Port::Etcd => "etcd",
+        }
+    }
+
+    fn of(self, addresses: &Addresses) -> Option<&String> {
+        match self {
+            Port::Peer => addresses.peer.as_ref(),
+            Port::Client => addresses.client.as_ref(),
+            Port::Etcd => addresses.etcd.as_ref(),
+        }
+    }
+}
+
+/// Tries every address that a change brings into the cluster. The error says why one cannot work.
+pub fn check_change(roster: &Roster, change: &Change) -> Result<(), String> {
+    const PORTS: [Port; 3] = [Port::Peer, Port::Client, Port::Etcd];
+    for (id, addresses) in change.draft.members.iter().zip(&change.addresses) {
+        let before = roster.voters.get(id);
+        for port in PORTS {
+            let is_new = |address: &&String| before.and_then(|disk| port.of(&disk.addresses)) != Some(address);
+            let Some(address) = port.of(addresses).filter(is_new) else { continue };
+            let checked = match PORTS.iter().find(|other| **other != port && other.of(addresses) == Some(address)) {
+                Some(other) => Err(format!("it is its `{}` address too", other.key())),
+                None => check_host(roster, *id, port, address).and_then(|()| check_port(roster, *id, port, address)),
+            };
+            checked.map_err(|why| format!("{address} cannot be the `{}` address of {id}: {why}", port.key()))?;
+        }
+    }
+    Ok(())
+}
+
+fn check_host(roster: &Roster, id: NodeId, port: Port, address: &str) -> Result<(), String> {
+    let ip = resolve(address).map_err(|error| format!("its name cannot be resolved ({error})"))?;
+    if ip.is_unspecified() {
+        return Err(format!("a member can listen on {ip}, but nobody can connect to it"));
+    }
+    // Clients of etcd may run beside each member. A name may stand for a loopback address on this machine only.
+    if port == Port::Etcd || !ip.is_loopback() || !is_loopback_everywhere(address) {
+        return Ok(());
+    }
+    let mut others = roster.voters.iter().filter(|(other, _)| **other != id).filter_map(|it| port.of(&it.1.addresses));
+    match others.find(|other| resolve(other).is_ok_and(|ip| !ip.is_loopback())) {
+        Some(other) => Err(format!("it is a loopback address, which the machine of {other} cannot reach")),
+        None => Ok(()),
+    }
+}
+
+fn is_loopback_everywhere(address: &str) -> bool {
+    matches!(Address::from(address), Address::Fixed(_)) || address.starts_with("localhost:")
+}
+
+/// A member that moves listens at its new address only after its restart. So a closed port is fine for it.
+fn check_port(roster: &Roster, id: NodeId, port: Port, address: &str) -> Result<(), String> {
+    let cluster = roster.founded.as_ref().map(|founded| founded.cluster);
+    match ask(address, &ClientRequest::Members { tag: 0 }, TIMEOUT) {
+        Ok(ClientResponse::Members { cluster: Some(its), .. }) if cluster.is_some_and(|ours| ours != its.id) => {
+            Err("a member of another cluster answers there".to_owned())
+        }
+        Ok(ClientResponse::Members { node, .. }) if (node, port) != (id, Port::Client) => {
+            Err(format!("it is the `client` port of {node}"))
+        }
+        Ok(_) => Ok(()),
+        Err(AskError::NotDelivered(error)) if error.kind() != io::ErrorKind::ConnectionRefused => {
+            Err(format!("its machine cannot be reached from here ({error})"))
+        }
+        Err(AskError::NotDelivered(_)) if roster.voters.contains_key(&id) || port == Port::Etcd => Ok(()),
+        Err(AskError::NotDelivered(_)) => Err(format!("{id} runs, but nothing listens there")),
+        Err(AskError::NoAnswer(error)) => {
+            // The description of a wrong port names the keys of the configuration that fit it.
+            let error = error.to_string();
+            match error.strip_prefix(WRONG_PORT).and_then(|found| found.strip_prefix(": ")) {
+                Some(found) if !found.contains(&format!("`{}`", port.key())) => Err(found.to_owned()),
+                _ => Ok(()),
+            }
+        }
+    }
+}
