@@ -12,7 +12,7 @@ use crate::{
     member::LEARNER,
     members::{Member, leader_of, statuses},
     output::format_span,
-    shell_commands::{find_listener, quoted},
+    shell_commands::{find_listener, is_service, quoted},
 };
 use advice::{Advice, replace, replace_in_words, restart, running, start};
 use ios_core::{
@@ -60,8 +60,9 @@ struct Subject<'a> {
 }
 
 /// Checks for present problems. Causes come before their consequences.
-const WRONG: [Check; 14] = [
+const WRONG: [Check; 15] = [
     other_cluster,
+    addresses::harmful_loopback,
     addresses::harmful,
     addresses::moved,
     other_member,
@@ -78,7 +79,7 @@ const WRONG: [Check; 14] = [
 ];
 
 /// Checks for coming problems.
-const SOON: [Check; 11] = [
+const SOON: [Check; 12] = [
     not_durable,
     slow_disk,
     little_space,
@@ -89,6 +90,7 @@ const SOON: [Check; 11] = [
     unrest,
     other_version,
     addresses::harmless,
+    addresses::harmless_loopback,
     clock_off,
 ];
 
@@ -168,20 +170,24 @@ impl Subject<'_> {
 // ---- Present problems.
 
 fn silent(member: &Member, error: &str, all: &[Member]) -> Problem {
+    if let Some(problem) = addresses::wrong_port(member, error) {
+        return problem;
+    }
     let reached = |node| statuses(all).any(|status| status.reachable.contains(node));
     if member.node.as_ref().is_some_and(reached) {
         let what = format!("it runs, but does not answer from here ({error})");
+        if !member.is_connected {
+            return (what, addresses::unreachable(member));
+        }
         let mut next = restart(member);
-        let endpoint = &member.endpoint;
-        next.text =
-            format!("check that this machine can connect to {endpoint}; if it can, the member hangs: {}", next.text);
+        next.text = format!("its port accepts connections, so it hangs or is overloaded; if that lasts, {}", next.text);
         return (what, next);
     }
     if let Some(started) = member.start.as_ref().filter(|start| start.is_blank) {
         let what = format!("it does not run, and its data directory {} is missing or empty", started.launch.data);
         let first = format!(
             "if the directory was moved or its disk is not mounted, put it back and run `{}`",
-            started.launch.start
+            started.command()
         );
         let mut next = replace(member, all);
         next.text = format!("{first}; {}", next.text);
@@ -195,10 +201,14 @@ fn silent(member: &Member, error: &str, all: &[Member]) -> Problem {
         return (what, next);
     }
     let mut next = start(member);
-    if member.node.is_some() && member.start.as_ref().is_none_or(|start| !start.is_here) {
+    if statuses(all).next().is_none() {
+        // Nobody can tell more about it, and a new disk would have no cluster to join.
+    } else if all.iter().any(|other| other.answer.as_ref().is_ok_and(|report| report.host.loopback.is_some())) {
+        next.text += " (if it runs, its name may stand for a loopback address on its machine too: see its log)";
+    } else if member.node.is_some() && member.start.as_ref().is_none_or(|start| !start.is_here) {
         // Its data directory cannot be seen from here.
         next.text += &format!(" ({})", replace_in_words(member, all));
-    } else if let Some(started) = member.start.as_ref().filter(|start| start.launch.start.starts_with("systemctl ")) {
+    } else if let Some(started) = member.start.as_ref().filter(|start| is_service(&start.launch.start)) {
         // A service with `--init` formats an empty directory, which the others refuse if the member has served before.
         let (stop, data) = (&started.launch.stop, &started.launch.data);
         next.text +=

@@ -40,9 +40,13 @@ fn examine(members: &[Member], commit: &Result<Span, String>, lost: Option<Findi
         member: None,
         now: true,
         what: why.clone(),
-        next_step: "start the stopped members below until a quorum runs; if the disks of too many are lost for good, \
-                    see `ios recover --help`"
-            .to_owned(),
+        next_step: if members.iter().any(|member| member.answer.is_err() && !member.has_wrong_port()) {
+            "start the stopped members below until a quorum runs; if the disks of too many are lost for good, see \
+             `ios recover --help`"
+        } else {
+            "solve the problems below; if there are none, see the logs of the members"
+        }
+        .to_owned(),
         commands: Vec::new(),
     };
     // Without a quorum, no disk can be replaced.
@@ -97,8 +101,7 @@ mod tests {
             wrong  cluster: nothing is committed: n0, the leader, does not answer
                    start the stopped members below until a quorum runs; if the disks of too many are lost for good, see `ios recover --help`
             wrong  n1 at 127.0.0.1:8081: it runs, but does not answer from here (refused)
-                   check that this machine can connect to 127.0.0.1:8081; if it can, the member hangs: restart it:
-                     kill 101 && ios serve --id 1 --config /c/ios.toml --data /d/n1
+                   check that it listens on 127.0.0.1:8081 (`ss -ltn` there), and the firewalls
             soon   n0 at 127.0.0.1:8080: a power loss destroys writes that it has acknowledged
                    if [unsafe] in /c/ios.toml has `forget`, leave it running and set up a new cluster; otherwise remove `persistence` from [unsafe], then restart it:
                      kill 100 && ios serve --id 0 --config /c/ios.toml --data /d/n0

@@ -1,15 +1,21 @@
 //! Collects the reports of all members, for `ios status`, `ios health` and `ios doctor`.
 
-use crate::{arguments::Global, connection::endpoints, exit::Failure, shell_commands::machine};
+use crate::{
+    arguments::Global,
+    config::ClusterFile,
+    connection::endpoints,
+    exit::Failure,
+    shell_commands::{as_user, is_service, machine},
+};
 use ios_core::{
     ids::{ClusterId, Epoch, NodeId},
     message::{ClientRequest, ClientResponse, Launch, Report, Status, is_address},
     time::{Span, Time},
 };
 use runtime::{
-    client::{AskError, ask},
+    client::{AskError, WRONG_PORT, ask},
     clock::{Clock, unix_ns},
-    directory::Directory,
+    directory::{Directory, Owner},
     names,
 };
 use std::{collections::BTreeSet, io, net::UdpSocket, path::Path};
@@ -53,6 +59,13 @@ impl StartInfo {
         let is_blank = is_here && Directory::is_blank(Path::new(&launch.data)).unwrap_or(false);
         Self { launch: launch.clone(), is_here, is_blank }
     }
+
+    /// The command that starts it from this shell. Root runs no member in the directory of another user.
+    pub fn command(&self) -> String {
+        let Launch { start, data, .. } = &self.launch;
+        let owner = (self.is_here && !is_service(start)).then(|| Owner::other_than_root(Path::new(data))).flatten();
+        owner.map_or_else(|| start.clone(), |owner| as_user(owner, start))
+    }
 }
 
 /// Asks all members for their reports: first at the endpoints of the command line, then at further addresses that the
@@ -73,6 +86,13 @@ pub fn ask_all(global: &Global) -> Result<Vec<Member>, Failure> {
     // After a change of the configuration, a file may still list the addresses of removed members.
     if leader(&members).and_then(Member::status).is_some_and(|status| status.view.epoch() > Epoch::ZERO) {
         members.retain(|member| member.node.is_some());
+    }
+    if heard.is_empty()
+        && let Some(file) = global.config.as_deref().and_then(|path| ClusterFile::load(path).ok())
+    {
+        for member in &mut members {
+            member.node = file.members.iter().find(|listed| listed.client == member.endpoint).map(|listed| listed.id);
+        }
     }
     members.sort_by_key(|member| (member.node.is_none(), member.node));
     let starts: Vec<Option<StartInfo>> = members.iter().map(|member| find_start(&members, member)).collect();
@@ -131,6 +151,11 @@ impl Member {
         let ahead_ns = answer.as_ref().map_or(0, |report| report.host.unix_ns.wrapping_sub(middle_ns) as i64);
         let node = answer.as_ref().ok().map(|report| report.status.node);
         Self { endpoint, node, answer, took, ahead_ns, is_connected, start: None }
+    }
+
+    /// Whether its address answers as another kind of port.
+    pub fn has_wrong_port(&self) -> bool {
+        self.answer.as_ref().is_err_and(|error| error.starts_with(WRONG_PORT))
     }
 
     /// A newer report of this member.

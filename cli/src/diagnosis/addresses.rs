@@ -1,6 +1,13 @@
-//! Checks that the configurations of all members name the same addresses.
+//! Checks that the addresses of members lead to them, and that the configurations of all members name the same.
 
-use super::{Problem, Subject, advice::restart};
+use super::{
+    Problem, Subject,
+    advice::{Advice, restart, start},
+};
+use crate::{
+    members::Member,
+    shell_commands::{find_listener, quoted},
+};
 use ios_core::{ids::NodeId, message::Report};
 
 /// An address that differs between this member's configuration and those of most others.
@@ -35,6 +42,54 @@ pub(super) fn moved(subject: &Subject<'_>) -> Option<Problem> {
         node.0
     );
     Some((what, next.into()))
+}
+
+/// The member listens where other machines cannot reach it, and lacks a link to one of them.
+pub(super) fn harmful_loopback(subject: &Subject<'_>) -> Option<Problem> {
+    loopback(subject).filter(|_| !subject.missing().is_empty())
+}
+
+/// The same while it has all links, because it could connect to the others.
+pub(super) fn harmless_loopback(subject: &Subject<'_>) -> Option<Problem> {
+    loopback(subject).filter(|_| subject.missing().is_empty())
+}
+
+fn loopback(subject: &Subject<'_>) -> Option<Problem> {
+    let address = subject.report.host.loopback.as_ref()?;
+    let what =
+        format!("it listens for other members on {address}, a loopback address that their machines cannot reach");
+    let first = format!(
+        "correct its name in /etc/hosts there, or set listen_peer = \"0.0.0.0:{}\" and listen_client likewise in {}",
+        address.rsplit_once(':')?.1,
+        subject.file()
+    );
+    Some((what, restart(subject.member).after(&first)))
+}
+
+/// Another kind of port answers at the address.
+pub(super) fn wrong_port(member: &Member, error: &str) -> Option<Problem> {
+    let port = member.endpoint.rsplit_once(':').filter(|_| member.has_wrong_port())?.1.parse().ok()?;
+    let next = if member.node.is_some() {
+        let mut next = start(member).after("if its `client` address is right, find the process there and stop it");
+        next.commands.insert(0, find_listener(port));
+        next
+    } else {
+        "name the `client` address of a member with --endpoints".into()
+    };
+    Some((format!("this is {error}"), next))
+}
+
+/// Advice for a member that others reach, while this machine cannot connect to its port for clients.
+pub(super) fn unreachable(member: &Member) -> Advice {
+    let host = member.endpoint.rsplit_once(':').map_or("", |(host, _)| host);
+    let mut text = format!("check that it listens on {} (`ss -ltn` there), and the firewalls", member.endpoint);
+    if member.endpoint.parse::<std::net::SocketAddr>().is_err() {
+        text += &format!(
+            "; `getent hosts {}` must print the same address here and there, and no loopback address such as 127.0.1.1",
+            quoted(host)
+        );
+    }
+    text.into()
 }
 
 /// Whether different addresses explain that `subject` has no connection to `peer`.

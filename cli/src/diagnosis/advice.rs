@@ -1,8 +1,10 @@
 //! The next step for a finding: a sentence, and if possible complete shell commands.
 
 use super::statuses;
-use crate::{members::Member, shell_commands::quoted};
-use std::path::Path;
+use crate::{
+    members::Member,
+    shell_commands::{is_service, quoted},
+};
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Advice {
@@ -29,24 +31,28 @@ impl Advice {
 /// Advice to start a stopped member.
 pub fn start(member: &Member) -> Advice {
     match (&member.start, member.node) {
-        (Some(start), _) => Advice {
-            text: format!("start it again{}", member.on_machine()),
-            commands: vec![start.launch.start.clone()],
-        },
+        (Some(start), _) => {
+            Advice { text: format!("start it again{}", member.on_machine()), commands: vec![start.command()] }
+        }
         (None, Some(node)) => format!(
             "start it on its machine with its own configuration file and data directory: `ios serve --id {} --config \
              FILE --data DIRECTORY`",
             node.0
         )
         .into(),
-        (None, None) => "check this address: no other member knows it".into(),
+        (None, None) => {
+            "start the member that has this address, or correct the address: no member that answers knows it".into()
+        }
     }
 }
 
 /// Advice to restart a running member.
 pub fn restart(member: &Member) -> Advice {
     let Some(start) = &member.start else { return "restart it".into() };
-    let command = format!("{} && {}", start.launch.stop, start.launch.start);
+    let command = match start.command() {
+        command if is_service(&command) && command.contains(" restart ") => command,
+        command => format!("{} && {command}", start.launch.stop),
+    };
     Advice { text: format!("restart it{}", member.on_machine()), commands: vec![command] }
 }
 
@@ -64,19 +70,16 @@ pub fn replace(member: &Member, all: &[Member]) -> Advice {
     let join = format!("--join {} --replace", running(member, all));
     let text = format!("if its data is lost, let an empty directory take its place{}", member.on_machine());
     match (&member.start, member.node) {
-        (Some(start), _) if start.launch.start.contains(" serve ") => {
-            Advice { text, commands: vec![format!("{} {join}", start.launch.start)] }
+        // A service cannot be given further arguments, and nobody but the service may run in its directory.
+        (Some(start), _) if is_service(&start.launch.start) => {
+            let text = format!(
+                "{text} (the service needs `replace = \"auto\"` in [node], or IOS_NODE_REPLACE=auto as in \
+                 deploy/ios.service)"
+            );
+            let vote = format!("ios member replace {id} --endpoints {} --timeout 600s", running(member, all));
+            Advice { text, commands: vec![format!("{} && {vote}", start.launch.start)] }
         }
-        // A service starts it. It cannot be given further arguments.
-        (Some(start), Some(node)) => {
-            let (config, data) = (quoted(&start.launch.config), quoted(&start.launch.data));
-            let command = format!("ios serve --id {} --config {config} --data {data} {join}", node.0);
-            // The service runs as the user that its own files belong to.
-            let above = Path::new(&start.launch.data).parent().unwrap_or(Path::new("/")).display().to_string();
-            let own = format!("chown -R --reference={} {data}", quoted(&above));
-            let text = format!("{text}; stop it later, run `{own}`, and start the service again");
-            Advice { text, commands: vec![command] }
-        }
+        (Some(start), _) => Advice { text, commands: vec![format!("{} {join}", start.command())] },
         _ => format!("{text}: `ios serve --id {id} --config FILE --data DIRECTORY {join}`").into(),
     }
 }

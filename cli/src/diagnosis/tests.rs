@@ -136,9 +136,13 @@ fn a_member_that_is_down_is_started_as_it_was() {
     assert!(blank.ends_with(&format!("{command} --join 127.0.0.1:8080 --replace")), "{blank}");
     let service = said(|member| {
         let start = member.start.as_mut().unwrap();
-        (start.is_blank, start.launch.start) = (true, "systemctl start ios".to_owned());
+        (start.is_blank, start.launch.start) = (true, "systemctl restart ios".to_owned());
     });
-    assert!(service.ends_with(&format!("{command} --join 127.0.0.1:8080 --replace")), "{service}");
+    assert!(
+        service.contains(": systemctl restart ios && ios member replace 1 --endpoints 127.0.0.1:8080"),
+        "{service}"
+    );
+    assert!(!service.contains("ios serve"), "root would leave its files in the directory: {service}");
     let taken = said(|member| member.is_connected = true);
     assert!(taken.ends_with(&format!("ss -ltnp 'sport = :8081'; {command}")), "{taken}");
 }
@@ -205,4 +209,25 @@ fn the_clock_that_differs_from_most_is_wrong_even_if_it_is_ours() {
     assert!(said(&members)[0].1.contains("its clock is 3.0s behind"));
     members[0].ahead_ns = members[1].ahead_ns;
     assert_eq!(diagnose(&members), []);
+}
+
+#[test]
+fn a_member_on_a_loopback_address_is_the_cause_of_its_missing_links() {
+    let loopback = |report: &mut Report| report.host.loopback = Some("127.0.1.1:8090".to_owned());
+    check(false, "listen_peer = \"0.0.0.0:8090\"", loopback);
+    check(true, "on 127.0.1.1:8090, a loopback address", |report| {
+        loopback(report);
+        (report.status.cluster, report.status.reachable) = (None, vec![NodeId(1)]);
+    });
+}
+
+#[test]
+fn a_member_that_refuses_connections_is_not_said_to_hang() {
+    let mut members = [member(0, |_| ()), silent(1)];
+    members[1].endpoint = "db1:8081".to_owned();
+    let advice = said(&members).remove(0).1;
+    assert!(advice.contains("`getent hosts db1`") && !advice.contains("restart"), "{advice}");
+    members[1].is_connected = true;
+    members[1].start.as_mut().unwrap().launch.start = "systemctl restart ios".to_owned();
+    assert!(said(&members)[0].1.ends_with("restart it: systemctl restart ios"));
 }

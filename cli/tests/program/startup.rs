@@ -114,7 +114,7 @@ fn a_local_cluster_stops_although_its_output_is_not_read() {
 }
 
 /// The status and body of an HTTP response.
-fn get(address: SocketAddr, path: &str) -> (u16, String) {
+pub fn get(address: SocketAddr, path: &str) -> (u16, String) {
     let mut socket = connect(address);
     socket
         .write_all(format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").as_bytes())
@@ -274,6 +274,12 @@ fn a_member_whose_own_name_is_a_loopback_address_says_that_others_cannot_reach_i
     let warning = "other members cannot reach this one";
     let _member = Process::start(&mut single.serve(&[]));
     single.wait_for(warning);
+    drop(connect(single.client));
+    let mut doctor = Command::new(IOS);
+    clean(&mut doctor);
+    doctor.args(["doctor", "--timeout", "1s", "--endpoints", &single.client.to_string()]);
+    let findings = String::from_utf8(doctor.output().unwrap().stdout).unwrap();
+    assert!(findings.contains("a loopback address that their machines cannot reach"), "{findings}");
     drop(_member);
 
     let local = with_others(&others.replace("192.0.2.1", "127.0.0.9"));
