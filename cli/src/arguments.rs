@@ -219,8 +219,13 @@ pub enum Command {
     /// Check that every member is healthy and that the cluster commits writes
     ///
     /// The exit code is 0 if all is well, 8 if a member is unhealthy, and 6 if the cluster does not commit.
-    #[command(before_help = "Examples:\n  ios health\n  ios health --timeout 2s -o json    for a monitor")]
-    Health,
+    #[command(before_help = "Examples:\n  ios health\n  ios health --timeout 2s -o json    for a monitor\n  \
+                             systemctl restart ios && ios health --wait")]
+    Health {
+        /// Check again until all is well, for at most this long [default: 60s]
+        #[arg(long, value_name = "TIME", num_args = 0..=1, default_missing_value = "60s", value_parser = span)]
+        wait: Option<Span>,
+    },
     /// Find present and coming problems, and print how to solve each
     ///
     /// The exit code is 0 if there are none, 8 if there are some, and 6 if the cluster does not commit.

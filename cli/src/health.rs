@@ -22,17 +22,24 @@ use std::{sync::mpsc::channel, time::Duration};
 const RETRY_EVERY: Duration = Duration::from_millis(100);
 /// Pause before a member that has not caught up is asked again.
 const CATCH_UP_EVERY: Duration = Duration::from_millis(10);
+/// Pause between two checks of `--wait`. Each of them commits twice.
+const WAIT_EVERY: Duration = Duration::from_millis(250);
+/// The last check of `--wait` gets at least this long, so that it does not blame members for its own haste.
+const CHECK_MIN: Span = Span::secs(1);
 
-pub fn run(global: &Global) -> Result<Exit, Failure> {
-    let health = ClusterHealth::check(global)?;
-    let mut lines = health.lines();
+/// With `wait`, checks again until all is well or that time is over, and prints the last result.
+pub fn run(global: &Global, wait: Option<Span>) -> Result<Exit, Failure> {
     let mut clock = Clock::default();
-    let deadline = clock.now() + global.timeout;
-    let wait = || {
-        pause(CATCH_UP_EVERY);
-        clock.now() < deadline
+    let deadline = wait.map(|wait| clock.now() + wait);
+    let (health, lines) = loop {
+        let left = deadline.map_or(global.timeout, |deadline| deadline.since(clock.now()).max(CHECK_MIN));
+        let (health, lines) = check_once(&Global { timeout: global.timeout.min(left), ..global.clone() })?;
+        let is_over = deadline.is_none_or(|deadline| clock.now() >= deadline);
+        if is_over || has_only_wrong_ports(&health.members) || lines.iter().all(|line| line.trouble.is_none()) {
+            break (health, lines);
+        }
+        pause(WAIT_EVERY);
     };
-    health.await_members(&mut lines, wait, |member| member.ask_again(global));
     match global.output.unwrap_or(Format::Table) {
         Format::Json => line(Value::from_iter(lines.iter().map(Line::to_json))),
         Format::Table | Format::Wide => {
@@ -50,6 +57,24 @@ pub fn run(global: &Global) -> Result<Exit, Failure> {
     } else {
         Exit::Ok
     })
+}
+
+fn check_once(global: &Global) -> Result<(ClusterHealth, Vec<Line>), Failure> {
+    let health = ClusterHealth::check(global)?;
+    let mut lines = health.lines();
+    let mut clock = Clock::default();
+    let deadline = clock.now() + global.timeout;
+    let wait = || {
+        pause(CATCH_UP_EVERY);
+        clock.now() < deadline
+    };
+    health.await_members(&mut lines, wait, |member| member.ask_again(global));
+    Ok((health, lines))
+}
+
+/// Whether every address leads to another kind of port, so that waiting does not help.
+fn has_only_wrong_ports(members: &[Member]) -> bool {
+    members.iter().all(Member::has_wrong_port)
 }
 
 /// The reports of all members, and the result of a test commit.
@@ -72,7 +97,7 @@ impl ClusterHealth {
                 // The reports are older than the commit, and may be from the last moment of an election.
                 return Ok(Self { members: ask_all(global)?, commit });
             }
-            if commit.is_ok() || clock.now() >= deadline {
+            if commit.is_ok() || clock.now() >= deadline || has_only_wrong_ports(&members) {
                 return Ok(Self { members, commit });
             }
             pause(RETRY_EVERY.min(until(clock.now(), deadline)));

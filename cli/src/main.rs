@@ -74,7 +74,7 @@ fn run(Arguments { global, command, .. }: Arguments) -> Result<Exit, Failure> {
         Command::Chaos(chaos) => chaos::run(&global, &chaos),
         Command::Repl(repl) => repl::run(&global, &repl),
         Command::Status => status::run(&global),
-        Command::Health => health::run(&global),
+        Command::Health { wait } => health::run(&global, wait),
         Command::Doctor => doctor::run(&global),
         Command::Backup(arguments) => backup::run(&global, &arguments),
         Command::Restore(arguments) => backup::restore(&global, &arguments),
