@@ -106,6 +106,67 @@ fn every_irregularity_of_a_member_is_found() {
     cluster.wait(1);
 }
 
+/// The highest count of unplanned elections among the members, by their metrics.
+fn unplanned_elections(cluster: &Cluster) -> u64 {
+    let count = |id| {
+        let (_, metrics) = crate::startup::get(cluster.http_address(id), "/metrics");
+        metrics.lines().find_map(|line| line.strip_prefix("ios_unplanned_elections_total ")?.parse().ok()).unwrap()
+    };
+    (0..3).map(count).max().unwrap()
+}
+
+#[test]
+fn transfers_and_a_rolling_restart_are_no_election_trouble() {
+    let mut cluster = Cluster::start(3, SLOW_ELECTIONS);
+    cluster.ios(&["health", "--wait"]);
+    for _ in 0..3 {
+        let leader = cluster.leader();
+        cluster.signal(leader, Signal::TERM);
+        assert_eq!(cluster.wait(leader), Some(0));
+        // The check begins before the member does.
+        cluster.start_member_after(leader, "sleep 0.3");
+        cluster.ios(&["health", "--wait"]);
+    }
+    for _ in 0..5 {
+        cluster.ios(&["transfer"]);
+        cluster.ios(&["health", "--wait"]);
+    }
+    assert_eq!(findings(&cluster), []);
+    assert!(!cluster.ios(&["status"]).contains("elections"));
+    assert!(unplanned_elections(&cluster) <= 2, "only the bootstrap counts");
+    assert!(include_str!("../../../deploy/alerts.yml").contains("increase(ios_unplanned_elections_total[10m])"));
+
+    cluster.kill((cluster.leader() + 1) % 3);
+    assert_eq!(ask(&cluster, &["health", "--wait", "300ms"]).1, 8, "the wait ends");
+}
+
+#[test]
+fn leaders_that_stall_again_and_again_are_election_trouble() {
+    let mut cluster = Cluster::start(3, "");
+    for _ in 0..8 {
+        let stalled = cluster.leader();
+        cluster.signal(stalled, Signal::STOP);
+        let leads = |id| id != stalled && cluster.status(id).is_some_and(|status| status.role == "leader");
+        eventually("another member leads", || (0..3).any(leads));
+        cluster.signal(stalled, Signal::CONT);
+        cluster.ios(&["health", "--wait"]);
+        if unplanned_elections(&cluster) >= 5 {
+            break;
+        }
+    }
+    let found = findings(&cluster);
+    assert!(found.iter().any(|(_, what)| what.contains("unplanned elections in the last 10 minutes")), "{found:?}");
+}
+
+#[test]
+fn members_that_are_all_down_are_known_from_the_configuration() {
+    let cluster = Cluster::prepare(2, "");
+    let output = cluster.command(&["doctor", "--timeout", "200ms"]).output().unwrap();
+    let text = String::from_utf8(output.stdout).unwrap();
+    assert!(text.contains(&format!("n1 at {}: it does not answer", cluster.client_address(1))), "{text}");
+    assert!(text.contains("ios serve --id 1 ") && !text.contains("knows it") && !text.contains("--join"), "{text}");
+}
+
 #[test]
 fn two_clusters_are_not_taken_for_one() {
     let clusters = [Cluster::start(1, ""), Cluster::start(1, "")];

@@ -18,6 +18,8 @@ mod deploy;
 mod dev;
 mod unwritable_disks;
 mod doctor;
+mod addresses;
+mod ownership;
 mod etcd;
 mod etcd_clients;
 mod etcd_import;

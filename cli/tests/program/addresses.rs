@@ -1,0 +1,116 @@
+//! Addresses and ids are tried before they are accepted, and errors name the true cause without a timeout.
+
+use crate::{
+    bad_input::check_refusal,
+    fixture::{Cluster, TIMEOUT, eventually, own_address},
+};
+use std::{fs, process::Command, time::Instant};
+
+/// The exit code, and standard output followed by standard error.
+pub fn run(command: &mut Command) -> (i32, String) {
+    let output = command.output().unwrap();
+    (output.status.code().unwrap(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+}
+
+#[test]
+fn an_endpoint_that_is_no_address_is_refused() {
+    let cluster = Cluster::prepare(1, "");
+    for (endpoint, cause) in [
+        ("http://db1:7200", "write db1:7200 without a scheme"),
+        ("https://db1:7200/v3", "write db1:7200 without a scheme"),
+        ("db1:7200/keys", "write host:port"),
+        ("db1/keys:7200", "write host:port"),
+        ("admin@db1:7200", "write host:port"),
+        ("db1", "write host:port"),
+        ("db1:0", "port 0"),
+        ("10.0.0.256:7200", "four numbers"),
+        ("fe80::1:7200", "in brackets"),
+    ] {
+        let (code, text) = run(&mut cluster.command(&["get", "a", "--endpoints", endpoint]));
+        assert!(code == 2 && text.contains(cause), "{endpoint}: {code}: {text}");
+    }
+    let (_, text) = run(&mut cluster.command(&["status", "--endpoints", "nowhere.invalid:1"]));
+    assert!(!text.contains("uncategorized"), "{text}");
+    cluster.edit_config(|text| text.replace("client = \"", "client = \"http://"));
+    check_refusal(&mut cluster.command(&["status"]), 2, &["ios.toml", "without a scheme"]);
+}
+
+#[test]
+fn another_port_of_a_member_is_named_without_waiting_for_the_timeout() {
+    let cluster = Cluster::start(1, "");
+    cluster.ios(&["put", "a", "1"]);
+    let ports = [(cluster.peer_address(0), "the `peer` port"), (cluster.etcd_address(0), "it speaks HTTP")];
+    for (address, cause) in ports {
+        let endpoint = address.to_string();
+        for command in [
+            &["get", "a"][..],
+            &["put", "a", "2"],
+            &["watch", "a", "--from", "1"],
+            &["lock", "x", "--", "true"],
+            &["status"],
+            &["health", "--wait"],
+            &["doctor"],
+            &["transfer"],
+            &["member", "ls"],
+            &["cluster", "show"],
+        ] {
+            let begun = Instant::now();
+            let (code, text) = run(cluster.command(&["--endpoints", &endpoint, "--timeout", "30s"]).args(command));
+            assert!(code == 6 && text.contains(cause) && !text.contains("stop it"), "{command:?}: {code}: {text}");
+            assert!(begun.elapsed() < TIMEOUT, "{command:?}");
+        }
+        let both = format!("{endpoint},{}", cluster.client_address(0));
+        let (_, text) = run(&mut cluster.command(&["status", "--endpoints", &both]));
+        assert!(text.contains(cause) && text.contains("leader"), "{text}");
+    }
+}
+
+#[test]
+fn a_member_among_several_needs_its_id() {
+    let cluster = Cluster::prepare(2, "");
+    // Reserved for documentation, so no machine has this address.
+    cluster.edit_config(|text| text.replace(&cluster.addresses[0].to_string(), "192.0.2.1"));
+    let data = cluster.root.path().join("new");
+    for command in [&["init"][..], &["serve", "--init"], &["restore", "any.backup"]] {
+        let words = ["--id is missing", "has the address of n1", " --id 1"];
+        check_refusal(cluster.command(command).arg("--data").arg(&data), 2, &words);
+        assert!(!fs::exists(&data).unwrap());
+    }
+    let (code, text) = run(cluster.command(&["init", "--id", "0"]).arg("--data").arg(&data));
+    assert!(code == 0 && text.contains("this machine has the address of n1, not that of n0"), "{text}");
+}
+
+#[test]
+fn a_member_does_not_move_to_an_address_that_cannot_work() {
+    let (cluster, other) = (Cluster::start(2, ""), Cluster::start(1, ""));
+    cluster.ios(&["health", "--wait"]);
+    other.leader();
+    let before = cluster.ios(&["cluster", "show"]);
+    for (port, address, cause) in [
+        ("--peer", "nowhere.invalid:7100".to_owned(), "cannot be resolved"),
+        ("--peer", "0.0.0.0:7100".to_owned(), "nobody can connect"),
+        ("--peer", cluster.client_address(1).to_string(), "its `client` address too"),
+        ("--peer", cluster.http_address(1).to_string(), "it speaks HTTP"),
+        ("--client", other.peer_address(0).to_string(), "the `peer` port"),
+        ("--client", other.client_address(0).to_string(), "another cluster"),
+        ("--etcd", cluster.client_address(0).to_string(), "the `client` port of n0"),
+    ] {
+        check_refusal(&mut cluster.command(&["member", "move", "1", port, &address]), 4, &[cause, "--force"]);
+    }
+    assert_eq!(cluster.ios(&["cluster", "show"]), before);
+    assert!(cluster.ios(&["member", "move", "1", "--etcd", "nowhere.invalid:1", "--force"]).contains("nowhere"));
+}
+
+#[test]
+fn a_new_disk_joins_and_is_not_added_with_an_address_at_which_it_does_not_listen() {
+    let mut cluster = Cluster::start(2, "");
+    cluster.ios(&["health", "--wait"]);
+    let new = cluster.add_machine();
+    let (listens, wrong) = (cluster.client_address(new).to_string(), format!("{}:7200", own_address()));
+    cluster.edit_config(|text| text.replace(&listens, &wrong));
+    cluster.start_new_disk(new, &["--listen-client", &listens]);
+    eventually("the disk has joined", || cluster.log(new).contains("joined the cluster"));
+    assert!(!cluster.log(new).contains("is founded"), "{}", cluster.log(new));
+    let mut add = cluster.command(&["member", "add", "2", "--timeout", "15s"]);
+    check_refusal(&mut add, 4, &[&wrong, "nothing listens there"]);
+}
