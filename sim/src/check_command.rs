@@ -1,5 +1,6 @@
 //! `sim check`: checks histories for linearizability, of this system and of others.
 
+use crate::source::SeedArgs;
 use checker::{
     history::{
         History,
@@ -8,21 +9,24 @@ use checker::{
     linearize::{Verdict, decide, narrow, picture},
 };
 use clap::Args;
+use sim::{guard::run_caught, oracle::Oracle, outcome::Counter, world};
 use std::path::PathBuf;
 
 #[derive(Args)]
 pub struct CheckArgs {
     /// History files: Jepsen logs, EDN maps, or JSON lines
-    #[arg(required = true)]
+    #[arg(required_unless_present = "seed", conflicts_with = "seed")]
     files: Vec<PathBuf>,
+    #[command(flatten)]
+    seed: SeedArgs,
     /// The file format: jepsen, edn or json [default: detected]
-    #[arg(long, value_parser = format)]
+    #[arg(long, value_parser = format, conflicts_with = "seed")]
     format: Option<Format>,
     /// The data model: register, kv, kv-append, lock or transactions [default: detected]
-    #[arg(long, value_parser = model)]
+    #[arg(long, value_parser = model, conflicts_with = "seed")]
     model: Option<Model>,
     /// Print one JSON object per file
-    #[arg(long)]
+    #[arg(long, conflicts_with = "seed")]
     json: bool,
 }
 
@@ -35,6 +39,9 @@ pub struct Checked {
 
 /// Checks every file. All are read first, so that a misspelt name is reported before any check.
 pub fn check(args: &CheckArgs, print: &dyn Fn(&str)) -> Result<Checked, String> {
+    if args.seed.seed.is_some() {
+        return check_seed(&args.seed, print);
+    }
     let mut histories = Vec::new();
     for file in &args.files {
         let name = file.display();
@@ -59,6 +66,23 @@ pub fn check(args: &CheckArgs, print: &dyn Fn(&str)) -> Result<Checked, String> 
             text(&name, *model, history, &verdict, micros)
         });
     }
+    Ok(checked)
+}
+
+/// Every run ends with a check of its clients' history, unless another violation ends it before.
+fn check_seed(seed: &SeedArgs, print: &dyn Fn(&str)) -> Result<Checked, String> {
+    let (name, scenario) = seed.load(None)?;
+    let outcome = run_caught(&mut world::run, &scenario);
+    let is_decided = outcome.checks.get(Oracle::Linearizability) > 0 && outcome.counters.get(Counter::Undecided) == 0;
+    let (verdict, checked) = match &outcome.violation {
+        Some(violation) if violation.oracle == Oracle::Linearizability => {
+            ("illegal", Checked { illegal: 1, undecided: 0 })
+        }
+        None if is_decided => ("ok", Checked::default()),
+        _ => ("undecided", Checked { illegal: 0, undecided: 1 }),
+    };
+    let violation = outcome.violation.map_or(String::new(), |violation| format!("  VIOLATION of {violation}\n"));
+    print(&format!("{name}: {verdict} ({} operations)\n{violation}", outcome.operations));
     Ok(checked)
 }
 

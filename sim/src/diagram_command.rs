@@ -1,11 +1,11 @@
 //! `sim diagram`: draws the run of a scenario, or the steps of an exploration, as an HTML page.
 
+use crate::source::SeedArgs;
 use clap::Args;
 use ios_core::time::Span;
 use sim::{
     diagram::{SHOWN_MAX, Window, diagram, diagram_of_steps, html},
     explore::{Program, Trail, is_trail},
-    scenario::Scenario,
     world::World,
 };
 use std::path::PathBuf;
@@ -13,10 +13,13 @@ use std::path::PathBuf;
 #[derive(Args)]
 pub struct DiagramArgs {
     /// The scenario file, or a file of steps from `sim explore`
-    file: PathBuf,
-    /// The HTML file to write
+    #[arg(required_unless_present = "seed")]
+    file: Option<PathBuf>,
+    #[command(flatten)]
+    seed: SeedArgs,
+    /// The HTML file to write [default: named after the file or the seed, in the current directory]
     #[arg(short, long, value_name = "OUT.html")]
-    output: PathBuf,
+    output: Option<PathBuf>,
     /// Hide everything that ended before this time of the run, for example 600ms
     #[arg(long, value_name = "TIME", value_parser = time, default_value = "0s")]
     from: u64,
@@ -31,21 +34,36 @@ pub struct DiagramArgs {
 
 /// Runs the scenario and writes its page. Returns the text to print.
 pub fn draw(args: &DiagramArgs) -> Result<String, String> {
-    let (name, output) = (args.file.display(), args.output.display());
     let window = Window { from: args.from, to: args.to.unwrap_or(u64::MAX), most: args.most };
     if window.from > window.to {
         return Err("--from is later than --to".into());
     }
-    let text = std::fs::read_to_string(&args.file).map_err(|error| format!("cannot read {name}: {error}"))?;
-    let diagram = if is_trail(&text) {
-        let trail: Trail = text.parse().map_err(|error| format!("{name}: {error}"))?;
-        diagram_of_steps(&Program::default(), &name.to_string(), &text, &trail, window)
-            .map_err(|error| format!("{name}: {error}"))?
-    } else {
-        let scenario: Scenario = text.parse().map_err(|error| format!("{name}: {error}"))?;
-        diagram(&mut World::default(), &name.to_string(), &text, &scenario, window).0
+    let read = |file: &PathBuf| {
+        std::fs::read_to_string(file).map_err(|error| format!("cannot read {}: {error}", file.display()))
     };
-    std::fs::write(&args.output, html(&diagram)).map_err(|error| format!("cannot write {output}: {error}"))?;
+    let (name, diagram) = match args.file.as_ref().zip(args.file.as_ref().map(read).transpose()?) {
+        Some((_, text)) if is_trail(&text) && args.seed.seed.is_some() => {
+            return Err("the steps of an exploration have no seed".into());
+        }
+        Some((file, text)) if is_trail(&text) => {
+            let name = file.display().to_string();
+            let trail: Trail = text.parse().map_err(|error| format!("{name}: {error}"))?;
+            let diagram = diagram_of_steps(&Program::default(), &name, &text, &trail, window);
+            (name.clone(), diagram.map_err(|error| format!("{name}: {error}"))?)
+        }
+        file => {
+            let (name, scenario) = args.seed.load(args.file.as_deref())?;
+            // The page shows the text that repeats the run.
+            let text = file.filter(|_| args.seed.seed.is_none()).map_or_else(|| scenario.to_string(), |(_, text)| text);
+            let (diagram, _) = diagram(&mut World::default(), &name, &text, &scenario, window);
+            (name, diagram)
+        }
+    };
+    let stem = args.file.as_ref().and_then(|file| file.file_stem());
+    let stem = stem.map_or_else(|| name.replace(' ', "-"), |stem| stem.to_string_lossy().into_owned());
+    let path = args.output.clone().unwrap_or_else(|| format!("{stem}.html").into());
+    let output = path.display();
+    std::fs::write(&path, html(&diagram)).map_err(|error| format!("cannot write {output}: {error}"))?;
     let verdict = match diagram.verdict.oracle {
         Some(oracle) => format!("VIOLATION of {oracle}: {}", diagram.verdict.text),
         None => "ok".to_string(),

@@ -8,9 +8,11 @@ mod diagram_command;
 mod endurance_command;
 mod explore_command;
 mod failing;
+mod overview;
 mod planted_command;
 mod run_command;
 mod shrink_command;
+mod source;
 mod study_command;
 
 use check_command::CheckArgs;
@@ -33,6 +35,7 @@ use sim::{
     story,
     world::{self, World},
 };
+use source::SeedArgs;
 use std::{
     fs,
     io::{IsTerminal, Write},
@@ -58,12 +61,11 @@ struct Cli {
 enum Command {
     /// Run scenario files; succeeds if each ends as it expects and every line of its plan had an effect
     Replay {
-        /// The scenario files to run
-        #[arg(required = true)]
+        /// The scenario files to run. With another seed than their own, lines of their plans may have no effect
+        #[arg(required_unless_present = "seed")]
         files: Vec<PathBuf>,
-        /// Use this seed instead of each file's own; lines of the plan may then have no effect
-        #[arg(long, value_name = "N", value_parser = parse::seed)]
-        seed: Option<u64>,
+        #[command(flatten)]
+        seed: SeedArgs,
     },
     /// Merge the JSON reports of several shards
     Merge {
@@ -80,18 +82,24 @@ enum Command {
     /// Print the scenario of a seed as text
     Show {
         /// The seed of the scenario
-        #[arg(value_parser = parse::seed)]
-        seed: u64,
+        #[arg(value_parser = parse::seed, required_unless_present = "named_seed")]
+        seed: Option<u64>,
+        /// The same, as other commands take it
+        #[arg(long = "seed", value_name = "N", value_parser = parse::seed, conflicts_with = "seed")]
+        named_seed: Option<u64>,
         /// The kind of cluster: swarm, beyond, calm, perf or overload
         #[arg(long, default_value = "swarm", value_parser = profile)]
         profile: Profile,
     },
     /// Reduce a failing scenario to the smallest one that fails in the same way
     Shrink(ShrinkArgs),
-    /// Explain the run of a scenario file in words: which lines mattered, what happened, what went wrong
+    /// Explain the run of a scenario file or a seed in words: which lines mattered, what happened, what went wrong
     Explain {
         /// The scenario file
-        file: PathBuf,
+        #[arg(required_unless_present = "seed")]
+        file: Option<PathBuf>,
+        #[command(flatten)]
+        seed: SeedArgs,
         /// Print every single event instead
         #[arg(long)]
         events: bool,
@@ -106,7 +114,7 @@ enum Command {
     Explore(ExploreArgs),
     /// Check histories of any system for linearizability
     Check(CheckArgs),
-    /// Draw the run of a scenario file as an HTML page
+    /// Draw the run of a scenario file or a seed as an HTML page
     Diagram(DiagramArgs),
     /// Insert known bugs into a copy of the source tree, one after the other; succeeds if the simulator finds each
     Planted(PlantedArgs),
@@ -124,15 +132,15 @@ const CUT_SHORT: u8 = 3;
 fn main() -> ExitCode {
     let cli = Cli::parse();
     let result = match cli.command {
-        Some(Command::Replay { files, seed }) => replay(&files, seed),
+        Some(Command::Replay { files, seed }) => replay(&files, &seed),
         Some(Command::Merge { files }) => merge(&files),
         Some(Command::Covers { files }) => covers(&files),
-        Some(Command::Show { seed, profile }) => {
-            print(&generate(profile, seed).to_string());
+        Some(Command::Show { seed, named_seed, profile }) => {
+            print(&generate(profile, seed.or(named_seed).expect("one is required")).to_string());
             Ok(EXPECTED)
         }
         Some(Command::Shrink(args)) => shrink_command::run(&args, &print).map(|()| EXPECTED),
-        Some(Command::Explain { file, events }) => explain(&file, events),
+        Some(Command::Explain { file, seed, events }) => explain(file.as_deref(), &seed, events),
         Some(Command::Study(args)) => study(&args),
         Some(Command::Endurance(args)) => endurance(&args),
         Some(Command::Explore(args)) => explore_command::run(&args),
@@ -179,23 +187,24 @@ fn read(file: &Path) -> Result<Scenario, String> {
     text.parse().map_err(|error| format!("{}: {error}", file.display()))
 }
 
-fn replay(files: &[PathBuf], seed: Option<u64>) -> Result<u8, String> {
+fn replay(files: &[PathBuf], seed: &SeedArgs) -> Result<u8, String> {
     // All files are read first, so that a misspelt name is reported before minutes of running.
-    let scenarios: Vec<Scenario> = files.iter().map(|file| read(file)).collect::<Result<_, _>>()?;
+    let scenarios: Vec<(String, Scenario)> = match files {
+        [] => vec![seed.load(None)?],
+        files => files.iter().map(|file| seed.load(Some(file))).collect::<Result<_, _>>()?,
+    };
     let mut code = EXPECTED;
-    for (file, mut scenario) in files.iter().zip(scenarios) {
-        scenario.seed = seed.unwrap_or(scenario.seed);
+    for (name, scenario) in scenarios {
         let outcome = run_caught(&mut world::run, &scenario);
-        let idle = || report::idle_part(&scenario, &outcome).filter(|_| seed.is_none());
+        let idle = || report::idle_part(&scenario, &outcome).filter(|_| seed.seed.is_none());
         let problem = report::against_expectation(&scenario, &outcome).or_else(idle);
         let verdict = problem.clone().unwrap_or_else(|| format!("as expected, {}", scenario.expect));
-        let name = file.display();
         print(&format!("{name}: {verdict} ({} events, digest {:016x})\n", outcome.events, outcome.digest));
         if let (Some(violation), None) = (&outcome.violation, &problem) {
             print(&format!("  {violation}\n"));
         }
         if problem.is_some() {
-            print(&report::run(&name.to_string(), &scenario, &outcome));
+            print(&report::run(&name, &scenario, &outcome));
             code = VIOLATED;
         }
     }
@@ -227,9 +236,8 @@ fn check(args: &CheckArgs) -> Result<u8, String> {
 const EVENT_WIDTH: usize = 300;
 
 /// Prints the story, or every event followed by the report.
-fn explain(file: &Path, events: bool) -> Result<u8, String> {
-    let scenario = read(file)?;
-    let name = file.display().to_string();
+fn explain(file: Option<&Path>, seed: &SeedArgs, events: bool) -> Result<u8, String> {
+    let (name, scenario) = seed.load(file)?;
     let outcome = if events {
         let ((), outcome) = World::default().listen(&scenario, (), |(), time, event| {
             let line = format!("{:>12} {event}", time.0 / 1000);

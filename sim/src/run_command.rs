@@ -1,6 +1,9 @@
 //! `sim --seed N` and `sim --seeds A..B`: a single cluster with a report, or a sweep.
 
-use crate::{CUT_SHORT, Cli, EXPECTED, VIOLATED, failing::Saver, json, print, profile, progress_bar, read};
+use crate::{
+    CUT_SHORT, Cli, EXPECTED, VIOLATED, failing::Saver, json, overview::overview, print, profile, progress_bar, read,
+    source::generated,
+};
 use clap::{Args, CommandFactory, error::ErrorKind};
 use indicatif::ProgressBar;
 use sim::{
@@ -30,9 +33,12 @@ const CHUNK: u64 = 1000;
 
 #[derive(Args)]
 pub struct RunArgs {
-    /// Run the cluster of this seed and print a report
+    /// Run the cluster of this seed and tell what happened
     #[arg(long, value_name = "N", value_parser = parse::seed, conflicts_with = "seeds")]
     seed: Option<u64>,
+    /// With --seed, list every fault and counter of the run
+    #[arg(short, long, conflicts_with_all = ["seeds", "json"])]
+    verbose: bool,
     /// Run this scenario file, with the given seed instead of its own
     #[arg(long, value_name = "FILE", requires = "seed")]
     scenario: Option<PathBuf>,
@@ -98,10 +104,21 @@ fn run_one(args: &RunArgs, seed: u64) -> Result<u8, String> {
     }
     let (name, scenario) = match &args.scenario {
         Some(file) => (file.display().to_string(), Scenario { seed, ..read(file)? }),
-        None => (format!("{} seed {seed}", args.profile.name()), generate(args.profile, seed)),
+        None => generated(args.profile, seed),
     };
     let outcome = run_caught(&mut world::run, &scenario);
-    print(&report::run(&name, &scenario, &outcome));
+    let (arguments, own) = match (&args.scenario, args.profile) {
+        (Some(_), _) => (format!("{name} --seed {seed}"), format!("--scenario {name} --seed {seed}")),
+        (None, Profile::Swarm) => (format!("--seed {seed}"), format!("--seed {seed}")),
+        (None, profile) => {
+            let arguments = format!("--seed {seed} --profile {}", profile.name());
+            (arguments.clone(), arguments)
+        }
+    };
+    print(&match args.verbose {
+        true => report::run(&name, &scenario, &outcome),
+        false => overview(&name, &scenario, &outcome, &arguments, &own),
+    });
     if args.scenario.is_some() {
         let problem = report::against_expectation(&scenario, &outcome);
         if let Some(problem) = &problem {

@@ -1,6 +1,6 @@
 //! `sim shrink`: reduces a failing scenario to the smallest one that fails in the same way.
 
-use crate::failing::write;
+use crate::{failing::write, source::SeedArgs};
 use clap::Args;
 use sim::{
     shrink::{BUDGET, Shrunk, shrink},
@@ -11,7 +11,10 @@ use std::path::PathBuf;
 #[derive(Args)]
 pub struct ShrinkArgs {
     /// The failing scenario file
-    file: PathBuf,
+    #[arg(required_unless_present = "seed")]
+    file: Option<PathBuf>,
+    #[command(flatten)]
+    seed: SeedArgs,
     /// The file to write instead of standard output; other violations found on the way are saved next to it
     #[arg(short, long, value_name = "OUT")]
     output: Option<PathBuf>,
@@ -22,12 +25,13 @@ pub struct ShrinkArgs {
 
 /// Shrinks the scenario, writes the result, and prints a summary on standard error.
 pub fn run(args: &ShrinkArgs, print: &dyn Fn(&str)) -> Result<(), String> {
-    let name = args.file.display();
-    let shrunk = shrink(&crate::read(&args.file)?, args.budget, &mut World::default())
+    let (name, scenario) = args.seed.load(args.file.as_deref())?;
+    let shrunk = shrink(&scenario, args.budget, &mut World::default())
         .ok_or_else(|| format!("{name} violates nothing: there is nothing to shrink"))?;
     eprint!("{}", describe(&shrunk));
     // Only the file's name: its directory means nothing to readers of the result.
-    let origin = args.file.file_name().unwrap_or(args.file.as_os_str()).to_string_lossy();
+    let origin =
+        args.file.as_ref().and_then(|file| file.file_name()).map_or(name.as_str().into(), |it| it.to_string_lossy());
     let text = shrunk.scenario.with_story(&shrunk.story(&origin));
     let Some(out) = &args.output else {
         print(&text);

@@ -133,11 +133,46 @@ fn situations_that_no_report_has_reached_are_listed() {
 #[test]
 fn one_run_prints_the_same_report_every_time() {
     let folder = tempfile::tempdir().unwrap();
-    let first = check(folder.path(), &["--seed", "42", "--profile", "calm"], 0, "verdict ok");
-    assert_eq!(first, check(folder.path(), &["--seed", "0x2a", "--profile", "calm"], 0, "checks"));
+    let first = check(folder.path(), &["--seed", "42", "--profile", "calm", "-v"], 0, "verdict ok");
+    assert_eq!(first, check(folder.path(), &["--seed", "0x2a", "--profile", "calm", "-v"], 0, "checks"));
     for part in ["happened", "view_changes", "answered", "digest"] {
         assert!(first.contains(part), "{part} is missing:\n{first}");
     }
+}
+
+#[test]
+fn one_run_is_told_in_a_dozen_lines_whose_next_commands_work() {
+    let folder = tempfile::tempdir().unwrap();
+    let folder = folder.path();
+    std::fs::write(folder.join("good.ios"), "ios-scenario 1\nat 500ms c0 put k v\n").unwrap();
+    for more in [&[][..], &["--profile", "calm"], &["--scenario", "good.ios"]] {
+        let text = check(folder, &[&["--seed", "42"], more].concat(), 0, "verdict ok");
+        assert!(text.lines().count() <= 12 && text.lines().all(|line| line.len() <= 120), "{text}");
+        for part in ["faults", "elected", "answered", "the history is linearizable"] {
+            assert!(text.contains(part), "{part} is missing:\n{text}");
+        }
+        let next = text.lines().filter_map(|line| line.split_once(" sim ")?.1.split('#').next());
+        let outputs: Vec<String> =
+            next.map(|command| check(folder, &command.split_whitespace().collect::<Vec<_>>(), 0, "")).collect();
+        let digest = &text.split_once("digest ").unwrap().1[..16];
+        assert!(outputs.len() == 3 && outputs[2].contains(digest), "{outputs:?}");
+    }
+    assert!(folder.join("swarm-seed-42.html").exists());
+}
+
+#[test]
+fn a_seed_takes_the_place_of_a_file() {
+    let folder = tempfile::tempdir().unwrap();
+    let folder = folder.path();
+    let scenario = check(folder, &["show", "--seed", "42"], 0, "ios-scenario 1");
+    std::fs::write(folder.join("swarm seed 42"), scenario).unwrap();
+    let story = check(folder, &["explain", "--seed", "42"], 0, "What happened");
+    assert_eq!(story, check(folder, &["explain", "swarm seed 42"], 0, ""));
+    check(folder, &["replay", "--seed", "42"], 0, "swarm seed 42: as expected");
+    check(folder, &["check", "--seed", "42"], 0, "swarm seed 42: ok");
+    check(folder, &["shrink", "--seed", "42"], 2, "swarm seed 42 violates nothing");
+    check(folder, &["explain", "swarm seed 42", "--seed", "1", "--profile", "calm"], 2, "not to a file");
+    check(folder, &["explain"], 2, "<FILE>");
 }
 
 #[test]
@@ -251,11 +286,11 @@ fn a_run_is_drawn_whether_or_not_it_fails() {
     let page = |name: &str| std::fs::read_to_string(folder.join(name)).unwrap();
     assert!(page("good.html").contains("put k v") && page("late.html").contains("\"oracle\":\"liveness\""));
     assert!(page("few.html").len() < page("good.html").len());
-    check(folder, &["diagram", "good.ios"], 2, "--output");
+    check(folder, &["diagram", "good.ios"], 0, "saved as good.html");
     check(folder, &["diagram", "absent.ios", "-o", "a.html"], 2, "cannot read absent.ios");
     check(folder, &["diagram", "good.ios", "-o", "absent/a.html"], 2, "cannot write absent/a.html");
     check(folder, &["diagram", "good.ios", "-o", "a.html", "--from", "2s", "--to", "1s"], 2, "later than --to");
-    check(folder, &["diagram", "good.ios", "-o", "a.html", "--from", "soon"], 2, "50ms");
+    check(folder, &["diagram", "good.ios", "-o", "a.html", "--from", "soon"], 2, "500ms");
     check(folder, &["diagram", "good.ios", "-o", "a.html", "--most", "0"], 2, "a number above 0");
 }
 

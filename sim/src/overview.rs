@@ -1,0 +1,128 @@
+//! One run in about a dozen lines: what happened, what was checked, and the next commands.
+
+use sim::{
+    oracle::Oracle,
+    outcome::{Counter, CounterKind, Outcome},
+    scenario::Scenario,
+};
+
+/// Counters that are added up, with the words for one and for several.
+type Item = (&'static [Counter], &'static str, &'static str);
+
+const MEMBERS: &[Item] = &[
+    (&[Counter::CrashesProcess], "crash", "crashes"),
+    (&[Counter::CrashesPower], "power loss", "power losses"),
+    (&[Counter::Stops], "orderly stop", "orderly stops"),
+    (&[Counter::Pauses], "pause", "pauses"),
+    (&[Counter::ClocksSkewed, Counter::ClocksLeapt, Counter::ClocksHeldBack], "clock error", "clock errors"),
+    (&[Counter::Loads], "overload", "overloads"),
+];
+const NETWORK: &[Item] = &[
+    (&[Counter::Partitions, Counter::PartitionsOneWay, Counter::PartitionsPartial], "partition", "partitions"),
+    (
+        &[Counter::MessagesDropped, Counter::MessagesCutOff, Counter::MessagesOverflowed],
+        "lost message",
+        "lost messages",
+    ),
+    (&[Counter::MessagesDuplicated, Counter::MessagesLate], "duplicate", "duplicates"),
+    (&[Counter::FramesDamaged], "damaged message", "damaged messages"),
+    (&[Counter::LinksClogged], "clogged link", "clogged links"),
+];
+const DISKS: &[Item] = &[
+    (&[Counter::DiskSlow], "slow operation", "slow operations"),
+    (&[Counter::DiskErrors, Counter::FilesWithoutRoom], "failed operation", "failed operations"),
+    (&[Counter::WritesLost, Counter::WritesTorn], "lost or torn write", "lost or torn writes"),
+    (
+        &[Counter::RotBody, Counter::RotSlot, Counter::RotIdentity, Counter::RotSnapshot, Counter::RotSegment],
+        "corruption",
+        "corruptions",
+    ),
+    (&[Counter::DisksWiped, Counter::DisksReplaced], "lost disk", "lost disks"),
+];
+const CLUSTER: &[Item] = &[
+    (&[Counter::ViewChanges], "leader elected", "leaders elected"),
+    (&[Counter::Chosen], "batch chosen", "batches chosen"),
+    (&[Counter::SnapshotsTaken], "snapshot taken", "snapshots taken"),
+    (&[Counter::RottenRepaired], "record repaired", "records repaired"),
+    (&[Counter::ChangesCommitted], "reconfiguration", "reconfigurations"),
+];
+const CLIENTS: &[Item] = &[
+    (&[Counter::Answered], "answered", "answered"),
+    (&[Counter::NotDone], "not done", "not done"),
+    (&[Counter::OutcomeUnknown], "with an unknown outcome", "with an unknown outcome"),
+    (&[Counter::Retries], "retry", "retries"),
+];
+
+/// The properties that a reader asks for first. Each is named only if the run has checked it.
+const PROPERTIES: [(Oracle, &str); 4] = [
+    (Oracle::Agreement, "members agree"),
+    (Oracle::Durability, "acknowledged writes are durable"),
+    (Oracle::Linearizability, "the history is linearizable"),
+    (Oracle::Liveness, "service resumes"),
+];
+
+/// `arguments` select this run for other commands, such as `--seed 42`. `own` does that for this command.
+pub fn overview(name: &str, scenario: &Scenario, outcome: &Outcome, arguments: &str, own: &str) -> String {
+    let list = |items: &[Item], none: &str| {
+        let phrases = items.iter().filter_map(|(counters, one, many)| {
+            let count = counters.iter().map(|counter| outcome.counters.get(*counter)).sum();
+            (count > 0).then(|| counted(count, one, many))
+        });
+        Some(phrases.collect::<Vec<_>>().join(", ")).filter(|list| !list.is_empty()).unwrap_or_else(|| none.to_owned())
+    };
+    let mut lines = vec![format!(
+        "{name}: {} and {}, for {}.{:03} s of simulated time",
+        counted(scenario.cluster.nodes.into(), "member", "members"),
+        counted(scenario.cluster.clients.into(), "client", "clients"),
+        outcome.ended.0 / 1_000_000_000,
+        outcome.ended.0 / 1_000_000 % 1000,
+    )];
+    let mut faults: Vec<String> = [("members", MEMBERS), ("network", NETWORK), ("disks", DISKS)]
+        .map(|(part, items)| (part, list(items, "")))
+        .iter()
+        .filter(|(_, list)| !list.is_empty())
+        .map(|(part, list)| format!("{part}: {list}"))
+        .collect();
+    if faults.is_empty() {
+        let has_others = outcome.counters.iter().any(|(it, count)| it.kind() == CounterKind::Fault && count > 0);
+        faults.push(if has_others { "only minor ones, which -v lists" } else { "none" }.to_owned());
+    }
+    let mut section = |title: &str, rows: &[String]| {
+        let titles = [title].into_iter().chain(std::iter::repeat(""));
+        lines.extend(titles.zip(rows).map(|(title, row)| format!("{title:<7} {row}")));
+    };
+    section("faults", &faults);
+    section("cluster", &[list(CLUSTER, "no leader was elected")]);
+    let operations = counted(outcome.operations, "operation", "operations");
+    section("clients", &[format!("{operations}: {}", list(CLIENTS, "none has ended"))]);
+    section("checked", &checked(outcome));
+    let verdict = outcome.violation.as_ref().map_or("ok".to_owned(), |violation| format!("VIOLATION of {violation}"));
+    section("verdict", &[format!("{verdict} (digest {:016x})", outcome.digest)]);
+    let last = match outcome.violation {
+        Some(_) => (format!("sim shrink {arguments}"), "removes all that the failure does not need"),
+        None => (format!("sim {own} -v"), "lists every fault and counter"),
+    };
+    let next = [
+        (format!("sim explain {arguments}"), "tells the run step by step"),
+        (format!("sim diagram {arguments}"), "draws it as a web page"),
+        last,
+    ];
+    let width = next.iter().map(|(command, _)| command.len()).max().unwrap_or(0);
+    section("next", &next.map(|(command, effect)| format!("{command:<width$}  # {effect}")));
+    lines.join("\n") + "\n"
+}
+
+fn checked(outcome: &Outcome) -> Vec<String> {
+    let properties = outcome.checks.iter().filter(|(_, count)| *count > 0).count() as u64;
+    let (checks, properties) =
+        (counted(outcome.checks.total(), "check", "checks"), counted(properties, "property", "properties"));
+    let is_undecided = outcome.counters.get(Counter::Undecided) > 0;
+    let is_checked = |oracle| outcome.checks.get(oracle) > 0 && !(is_undecided && oracle == Oracle::Linearizability);
+    let named: Vec<&str> = PROPERTIES.iter().filter(|(oracle, _)| is_checked(*oracle)).map(|it| it.1).collect();
+    let total = format!("{checks} of {properties} in {}", counted(outcome.events, "event", "events"));
+    if named.is_empty() { vec![total] } else { vec![format!("{total}, among them whether"), named.join(", ")] }
+}
+
+fn counted(count: u64, one: &str, many: &str) -> String {
+    format!("{count} {}", if count == 1 { one } else { many })
+}

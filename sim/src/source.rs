@@ -1,0 +1,40 @@
+//! The scenario that a command works on: a file, a seed, or a file with another seed.
+
+use crate::{profile, read};
+use clap::Args;
+use sim::{
+    generator::{Profile, generate},
+    scenario::{Scenario, parse},
+};
+use std::path::Path;
+
+/// The options with which a seed takes the place of a file.
+#[derive(Args)]
+pub struct SeedArgs {
+    /// Use the cluster of this seed instead of a file. With a file, use this seed instead of the file's own
+    #[arg(long, value_name = "N", value_parser = parse::seed)]
+    pub seed: Option<u64>,
+    /// The kind of cluster that the seed stands for: swarm, beyond, calm, perf or overload [default: swarm]
+    #[arg(long, value_parser = profile, requires = "seed")]
+    profile: Option<Profile>,
+}
+
+impl SeedArgs {
+    /// The scenario, and its name for reports.
+    pub fn load(&self, file: Option<&Path>) -> Result<(String, Scenario), String> {
+        match (file, self.seed) {
+            (Some(_), _) if self.profile.is_some() => Err("--profile applies to a seed, not to a file".into()),
+            (Some(file), seed) => {
+                let scenario = read(file)?;
+                Ok((file.display().to_string(), Scenario { seed: seed.unwrap_or(scenario.seed), ..scenario }))
+            }
+            (None, Some(seed)) => Ok(generated(self.profile.unwrap_or(Profile::Swarm), seed)),
+            (None, None) => Err("name a scenario file, or --seed N".into()),
+        }
+    }
+}
+
+/// The scenario of a seed, and its name for reports.
+pub fn generated(profile: Profile, seed: u64) -> (String, Scenario) {
+    (format!("{} seed {seed}", profile.name()), generate(profile, seed))
+}
