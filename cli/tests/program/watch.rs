@@ -116,3 +116,18 @@ fn the_transcripts_of_the_page_about_watches_are_real() {
     let (mut watching, printed) = watching.expect("the page shows a watch");
     printed.lines().for_each(|line| assert_eq!(watching.line(), line));
 }
+
+#[test]
+fn every_deletion_of_a_large_revision_has_its_previous_value() {
+    let cluster = Cluster::start(1, "");
+    let store = runtime::client::Store::new(&[cluster.client_address(0)], ios_core::time::Span::secs(15)).unwrap();
+    (0..9).for_each(|key| _ = store.put(format!("big/{key}").as_bytes(), &vec![b'v'; 600_000]).unwrap());
+    let mut watching = Watching::start(&cluster, &["big/", "-o", "json"]);
+    cluster.ios(&["txn", "delete --prefix big/"]);
+    cluster.ios(&["put", "big/last", "1"]);
+    for key in 0..9 {
+        let line = watching.line();
+        assert!(line.contains(&format!("big/{key}")) && line.len() > 600_000, "deletion {key}");
+    }
+    assert!(watching.line().contains("big/last"));
+}

@@ -1,9 +1,9 @@
 //! The client's watches: each is one unbroken stream of events, whatever happens to connections and members.
 //!
 //! A watch is opened at the current endpoint, and stays there until that connection or member fails. Then it is opened
-//! again at the current endpoint of that time, from the revision that the last answer named. An answer has all events
-//! of its revisions, so none is missing and none comes twice. Any member serves watches from its own state, so a watch
-//! does not follow the leader.
+//! again at the current endpoint of that time, from the revision that the last answer named. The application gets
+//! whole revisions, so no event is missing and none comes twice. Any member serves watches from its own state, so a
+//! watch does not follow the leader.
 //!
 //! A connection that only has watches would not show that it is dead. So every [`PING_TIMEOUTS`] timeouts the client
 //! asks each member for the progress of one watch.
@@ -25,6 +25,8 @@ use core::ops::Bound;
 
 /// The interval between questions for progress, as a multiple of `try_timeout`.
 pub(super) const PING_TIMEOUTS: u64 = 2;
+/// Maximum bytes of events of one revision. A larger one ends its watch.
+const REVISION_MAX: usize = 1 << 30;
 
 #[derive(Clone, Debug)]
 struct Watch {
@@ -38,6 +40,8 @@ struct Watch {
     unread: usize,
     /// Bytes that it has consumed, and the member does not know of yet.
     consumed: usize,
+    /// The events of revision `next` so far, if it comes in parts.
+    parts: Vec<u8>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -99,6 +103,8 @@ impl Watches {
     fn set_phase(&mut self, id: WatchId, phase: Phase) {
         let watch = self.watches.get_mut(&id).expect("only a watch has a phase");
         let before = core::mem::replace(&mut watch.phase, phase);
+        // The next member sends that revision from its beginning.
+        watch.parts = Vec::new();
         self.delist(id, before);
         match phase {
             Phase::Ready => _ = self.ready.insert(id),
@@ -139,7 +145,8 @@ impl Client {
             turn.out.push(ClientOutput::WatchEnded { watch: id, why: WatchEnd::Closed });
             return;
         }
-        let watch = Watch { payload, next: from, phase: Phase::Ready, refused: 0, unread: 0, consumed: 0 };
+        let watch =
+            Watch { payload, next: from, phase: Phase::Ready, refused: 0, unread: 0, consumed: 0, parts: Vec::new() };
         let before = self.watches.watches.insert(id, watch);
         assert!(before.is_none(), "each watch has an id of its own");
         self.watches.ready.insert(id);
@@ -220,7 +227,7 @@ impl Client {
         source: Source,
         tag: Tag,
         (from, next): (Revision, Revision),
-        payload: Bytes,
+        mut payload: Bytes,
     ) {
         let opened = self.watches.opened.get(&tag).filter(|opened| (opened.endpoint, opened.connection) == source);
         let Some(opened) = opened else { return turn.ignore(IgnoredAnswer::Unasked) };
@@ -236,8 +243,30 @@ impl Client {
             return self.watches.set_phase(id, Phase::Ready);
         }
         (watch.next, watch.refused) = (next, 0);
+        if from == next && !payload.is_empty() {
+            return self.keep_part(turn, id, tag, &payload);
+        }
         watch.unread += payload.len();
+        if from < next && !watch.parts.is_empty() {
+            watch.parts.extend_from_slice(&payload);
+            payload = core::mem::take(&mut watch.parts).into();
+        }
         turn.out.push(ClientOutput::Events { watch: id, next, payload });
+    }
+
+    /// Keeps a part of a large revision. The application cannot consume it yet, so its credit is returned at once.
+    fn keep_part(&mut self, turn: &mut Turn, id: WatchId, tag: Tag, part: &[u8]) {
+        let watch = self.watches.watches.get_mut(&id).expect("an open watch has an entry");
+        let length = watch.parts.len() + part.len();
+        if length > REVISION_MAX {
+            self.unwatch(turn, id);
+            let why = WatchEnd::Refused(Refusal::TooLarge { limit: REVISION_MAX as u64, actual: length as u64 });
+            return turn.out.push(ClientOutput::WatchEnded { watch: id, why });
+        }
+        watch.parts.extend_from_slice(part);
+        let (endpoint, credit) = (self.watches.opened[&tag].endpoint, part.len() as u32);
+        turn.out.push(ClientOutput::Send { endpoint, request: ClientRequest::WatchCredit { tag: tag.0, credit } });
+        self.links.ask(endpoint, turn.now);
     }
 
     /// Asks a member to end a watch. Further answers to it do not count.

@@ -307,7 +307,9 @@ pub enum ClientResponse<P = Bytes> {
         tag: u64,
         report: Box<Report>,
     },
-    /// Events of a watch, in the order of their revisions. All events of one revision are in one response.
+    /// Events of a watch, in the order of their revisions. All events of one revision are in one response, unless
+    /// they have several megabytes. Then all responses but the last have only events of that revision, which is both
+    /// their `from` and their `next`.
     Events {
         /// From the request.
         tag: u64,

@@ -1,7 +1,7 @@
 //! The replicated application, chosen by name when a node starts.
 
 use super::{
-    Access, Applied, Captured, KeyRange, Objection, Service,
+    Access, Applied, Captured, EventCursor, KeyRange, Objection, Service,
     dummy::{self, Dummy},
     store::{self, Store},
 };
@@ -249,7 +249,7 @@ impl Service for Application {
         }
     }
 
-    fn events(&self, watch: &[u8], from: Revision, room: usize, events: &mut Vec<u8>) -> Revision {
+    fn events(&self, watch: &[u8], from: EventCursor, room: usize, events: &mut Vec<u8>) -> EventCursor {
         match self {
             Application::Store(store) => store.events(watch, from, room, events),
             Application::Dummy(dummy) => dummy.events(watch, from, room, events),

@@ -96,6 +96,20 @@ pub struct KeyRange {
     pub end: Option<Vec<u8>>,
 }
 
+/// Where a watch goes on reading the changes of a service.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct EventCursor {
+    pub revision: Revision,
+    /// How many changes of that revision are read already.
+    pub offset: u64,
+}
+
+impl From<Revision> for EventCursor {
+    fn from(revision: Revision) -> Self {
+        Self { revision, offset: 0 }
+    }
+}
+
 pub(crate) fn hash_words<const N: usize>(words: [u64; N]) -> u64 {
     xxh3_64(word_bytes(words).as_flattened())
 }
@@ -185,11 +199,13 @@ pub trait Service {
     /// `revision` is at least [`Service::oldest`] - 1.
     fn changes_after(&self, _revision: Revision, _see: &mut dyn FnMut(Revision, &[u8])) {}
 
-    /// Appends the events of a watch, starting at revision `from`, which is at least [`Service::oldest`]. It adds all
-    /// events of a revision or none, and stops once it has added `room` bytes or taken long. Returns the revision from
-    /// which to go on, above [`Service::revision`] if no event is left.
-    fn events(&self, _watch: &[u8], from: Revision, _room: usize, _events: &mut Vec<u8>) -> Revision {
-        from.max(self.revision().next())
+    /// Appends the events of a watch, starting at `from`, whose revision is at least [`Service::oldest`]. It adds whole
+    /// revisions, and stops once it has added `room` bytes or taken long. Returns where to go on: above
+    /// [`Service::revision`] if no event is left.
+    ///
+    /// A revision of several megabytes may take several calls. A call that ends inside of it adds no other events.
+    fn events(&self, _watch: &[u8], from: EventCursor, _room: usize, _events: &mut Vec<u8>) -> EventCursor {
+        from.revision.max(self.revision().next()).into()
     }
 
     /// A hash of the whole state, maintained incrementally. Equal states have equal fingerprints.

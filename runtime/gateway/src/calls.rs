@@ -590,6 +590,20 @@ impl Call {
         if inbox.held.bytes > most { Err(Error::reply_too_long(most)) } else { Ok(()) }
     }
 
+    /// The most bytes that one reply, or one message of a stream, may have.
+    pub fn reply_max(&self) -> usize {
+        self.state.borrow().reply_max
+    }
+
+    /// Takes note that this call keeps bytes for a later message, until [`Call::release`].
+    pub fn hold(&self, bytes: usize) {
+        self.inbox.borrow_mut().held.add(bytes);
+    }
+
+    pub fn release(&self, bytes: usize) {
+        self.inbox.borrow_mut().held.remove(bytes);
+    }
+
     /// Waits until the client has read enough of a stream to send more.
     pub async fn wait_for_room(&self) {
         poll_fn(|_| if self.is_full() { Poll::Pending } else { Poll::Ready(()) }).await;

@@ -80,7 +80,7 @@ impl Cluster {
             return None;
         }
         let mut events = Vec::new();
-        let next = self.store.events(watch, from, ROOM, &mut events);
+        let next = self.store.events(watch, from.into(), ROOM, &mut events).revision;
         Some((events, next))
     }
 
@@ -94,7 +94,7 @@ impl Cluster {
     pub fn changes<E>(&mut self, mut see: impl FnMut(&[u8], Revision, &[u8]) -> Result<(), E>) -> Result<(), E> {
         let watch = Watch { no_deletes: true, ..Watch::new(Keys::ALL) };
         let mut events = Vec::new();
-        self.seen = self.store.events(&watch.to_bytes(), self.seen, usize::MAX, &mut events);
+        self.seen = self.store.events(&watch.to_bytes(), self.seen.into(), usize::MAX, &mut events).revision;
         List::<Event<'_>>::new(&events).items().try_for_each(|event| {
             let pair = event.pair;
             see(pair.key, pair.marks.created, pair.value)

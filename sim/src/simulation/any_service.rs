@@ -3,7 +3,7 @@
 use ios_core::{
     configuration::Configuration,
     ids::Revision,
-    service::{Access, Applied, Captured, KeyRange, Objection, Service, store::Store},
+    service::{Access, Applied, Captured, EventCursor, KeyRange, Objection, Service, store::Store},
     time::Time,
 };
 use std::fmt::Debug;
@@ -119,7 +119,7 @@ impl Service for AnyService {
         delegate!(self, service => service.changes_after(revision, see));
     }
 
-    fn events(&self, watch: &[u8], from: Revision, room: usize, events: &mut Vec<u8>) -> Revision {
+    fn events(&self, watch: &[u8], from: EventCursor, room: usize, events: &mut Vec<u8>) -> EventCursor {
         delegate!(self, service => service.events(watch, from, room, events))
     }
 

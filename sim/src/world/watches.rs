@@ -181,7 +181,7 @@ impl World {
         }
         let watch = Watch { previous: true, ..Watch::new(Keys::ALL) }.to_bytes();
         let mut events = Vec::new();
-        self.past.next = store.events(&watch, self.past.next, usize::MAX, &mut events);
+        self.past.next = store.events(&watch, self.past.next.into(), usize::MAX, &mut events).revision;
         Some(events)
     }
 

@@ -140,7 +140,7 @@ impl Rig {
     fn events(&mut self, client: usize) -> &mut Self {
         let (watch, payload, from) = self.clients[client].watch.as_mut().expect("a watch is open");
         let mut events = Vec::new();
-        *from = self.store.events(payload, *from, usize::MAX, &mut events);
+        *from = self.store.events(payload, (*from).into(), usize::MAX, &mut events).revision;
         let (watch, count) = (*watch, List::<Event<'_>>::new(&events).items().count());
         let payload = Bytes::from(events);
         self.input(client, &format!("gets {count} events"), RecipeInput::Events { watch, payload })

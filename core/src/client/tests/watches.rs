@@ -228,3 +228,32 @@ fn a_watch_with_a_lost_answer_begins_again_where_the_events_are_missing() {
           (Ignored(Unasked))
     "#]]);
 }
+
+#[test]
+fn the_parts_of_a_revision_are_joined_and_forgotten_with_their_connection() {
+    let mut rig = Rig::new(2);
+    rig.watch(1, 5).up(0).events(0, 1, (5, 5), "a").down(0).reach(1);
+    rig.events(1, 1, (5, 5), "a").events(1, 1, (5, 5), "bb").events(1, 1, (5, 5), "").events(1, 1, (5, 6), "c");
+    rig.check(expect![[r#"
+        > watch w1 from 5
+          connect e0
+        > e0 is up as n0
+          e0 <- watch (2) from 5, credit 1048576: k1
+        > e0 says w1 from 5 to 5: a
+          e0 <- credit (2) 1
+        > e0 is down
+          (Moved { to: EndpointId(1), redirected: false })
+        > wake
+          connect e1
+        > e1 is up as n1
+          e1 <- watch (4) from 5, credit 1048576: k1
+        > e1 says w1 from 5 to 5: a
+          e1 <- credit (4) 1
+        > e1 says w1 from 5 to 5: bb
+          e1 <- credit (4) 2
+        > e1 says w1 from 5 to 5: 
+          w1 events before 5: 
+        > e1 says w1 from 5 to 6: c
+          w1 events before 6: abbc
+    "#]]);
+}

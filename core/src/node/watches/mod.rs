@@ -8,8 +8,8 @@
 //!   other watches, while the client has given credit and takes data.
 //!
 //! # Guarantees
-//! - *Ordered, unique, atomic*: events are read from the history only, in its order and whole revisions at a time. Each
-//!   read begins where the one before has ended.
+//! - *Ordered, unique, atomic*: events are read from the history only, in its order. Each read begins where the
+//!   one before has ended. `next` never passes a revision that is sent in part.
 //! - *No gaps*: a watch is in step only if the last read reached the end of the history. Each later change is looked up
 //!   in the index before the next read. If the history no longer has all changes to look up, all watches fall behind.
 //! - *Honest progress*: `next` is sent together with, or after, all events before it.
@@ -22,7 +22,7 @@ use crate::{
     ids::{ConnectionId, Index, Revision},
     interface::Output,
     message::{ClientResponse, Refusal, RequestKey},
-    service::{KeyRange, Service},
+    service::{EventCursor, KeyRange, Service},
     time::{Span, Time},
     wire::Framed,
 };
@@ -84,6 +84,8 @@ struct Watch {
     keys: KeyRange,
     /// Every event before this revision was sent. In step, it may lag behind the current revision.
     next: Revision,
+    /// How many changes of revision `next` are read already, if it is sent in parts.
+    offset: u64,
     is_behind: bool,
     is_queued: bool,
     /// A response is due even without events.
@@ -97,8 +99,8 @@ struct Watch {
 /// The last response, because many clients may watch the same keys.
 struct Sent {
     request: Bytes,
-    from: Revision,
-    next: Revision,
+    from: EventCursor,
+    next: EventCursor,
     events: Bytes,
 }
 
@@ -152,6 +154,7 @@ impl Watches {
             request,
             keys,
             next: from,
+            offset: 0,
             is_behind: true,
             is_queued: false,
             is_asked: true,
@@ -363,21 +366,32 @@ impl Watch {
         let mut events = Bytes::new();
         if self.is_behind && self.credit > 0 {
             let room = PIECE.min(self.credit as usize);
-            let same = |sent: &&mut Sent| (&sent.request, sent.from) == (&self.request, self.next);
+            let from = EventCursor { revision: self.next, offset: self.offset };
+            let same = |sent: &&mut Sent| (&sent.request, sent.from) == (&self.request, from);
+            let next;
             if let Some(sent) = sent.as_mut().filter(same).filter(|sent| sent.events.len() <= room) {
-                (self.next, events) = (sent.next, sent.events.clone());
+                (next, events) = (sent.next, sent.events.clone());
             } else {
-                let (from, mut read) = (self.next, Vec::new());
-                self.next = service.events(&self.request, from, room, &mut read);
+                let mut read = Vec::new();
+                next = service.events(&self.request, from, room, &mut read);
                 events = Bytes::from(read);
-                *sent = Some(Sent { request: self.request.clone(), from, next: self.next, events: events.clone() });
+                *sent = Some(Sent { request: self.request.clone(), from, next, events: events.clone() });
             }
+            (self.next, self.offset) = (next.revision, next.offset);
+            // The client waits for the end of a divided revision, even if that has no more events.
+            self.is_asked |= from.offset > 0;
             self.is_behind = self.next <= service.revision();
         } else if !self.is_behind {
             self.next = self.next.max(seen.next());
         }
         if events.len() > EVENTS_MAX {
             return Err(Refusal::TooLarge { limit: EVENTS_MAX as u64, actual: events.len() as u64 });
+        }
+        if self.offset > 0 && self.reported < self.next {
+            // The client knows a part of a revision by its `from`.
+            let from = core::mem::replace(&mut self.reported, self.next);
+            let response = ClientResponse::Events { tag, from, next: self.next, payload: Bytes::new() };
+            out.push(Output::Reply { connection, response });
         }
         if !events.is_empty() || self.is_asked {
             let (from, next) = (core::mem::replace(&mut self.reported, self.next), self.next);

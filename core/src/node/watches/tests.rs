@@ -69,7 +69,7 @@ impl World {
         self.apply(&operations);
         let mut events = Vec::new();
         let from = self.log.last().map_or(Revision(0), |(revision, ..)| revision.next());
-        self.store.events(&Request::new(Keys::ALL).to_bytes(), from, usize::MAX, &mut events);
+        self.store.events(&Request::new(Keys::ALL).to_bytes(), from.into(), usize::MAX, &mut events);
         self.log.extend(decode(&events));
     }
 

@@ -31,7 +31,7 @@ pub use request::{Attach, BadRequest, By, Keys, OPERATIONS_MAX, Operation, Order
 pub use transaction::{Compare, Relation, Target, Transaction};
 pub use watch::{Event, Watch};
 
-use super::{Access, Applied, Captured, KeyRange, Objection, Service, capture::Capture, hash_words};
+use super::{Access, Applied, Captured, EventCursor, KeyRange, Objection, Service, capture::Capture, hash_words};
 use crate::{
     configuration::{Configuration, HISTORY_BYTES},
     ids::{LeaseId, Revision},
@@ -311,7 +311,7 @@ impl Service for Store {
         }
     }
 
-    fn events(&self, watch: &[u8], from: Revision, room: usize, events: &mut Vec<u8>) -> Revision {
+    fn events(&self, watch: &[u8], from: EventCursor, room: usize, events: &mut Vec<u8>) -> EventCursor {
         let watch = Watch::from_bytes(watch).expect("the keys of this watch were asked for before");
         self.collect_events(&watch, from, room, events)
     }

@@ -549,7 +549,7 @@ fn no_other_bytes_are_a_request() {
 
 fn events(store: &Store, watch: Watch<'_>, from: u64, room: usize) -> String {
     let mut bytes = Vec::new();
-    let next = store.events(&watch.to_bytes(), Revision(from), room, &mut bytes);
+    let next = store.events(&watch.to_bytes(), Revision(from).into(), room, &mut bytes).revision;
     let mut text = String::new();
     for event in List::<Event<'_>>::new(&bytes).items() {
         let kind = if event.deleted { "deleted " } else { "" };

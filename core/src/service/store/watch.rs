@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! watch   keys  flags u8                                  1: with previous entries, 2: no writes, 4: no deletions
-//! events  event*                                          whole revisions, in their order
+//! events  event*                                          in the order of their revisions
 //! event   revision u64  entry  deleted u8  entry*         the second list holds the previous entry
 //! ```
 //! A watch is a revision, not a queue: a member asks for the events from there on, and gets the revision from which to
@@ -14,14 +14,15 @@ use super::{
     history::{After, Change, Position},
     reply::PAIR_MIN,
 };
+use crate::service::EventCursor;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
 /// Maximum number of changes that are looked at in one call.
 const CHANGES_MAX: usize = 10_000;
 
-/// Maximum bytes of events that the deletions of one revision cause. A watch gets them in one message, because all
-/// events of a revision belong together. Writes are bounded by the length of their request.
+/// Maximum bytes of events that the deletions of one revision cause. A watch without previous entries gets them in one
+/// message. Writes are bounded by the length of their request. Previous entries have no bound, so they come in parts.
 pub(super) const DELETIONS_MAX: usize = 16 << 20;
 
 /// Encoded bytes of the event of a deletion, without the previous entry.
@@ -33,7 +34,7 @@ pub(super) fn deletion_bytes(key: &[u8]) -> usize {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Watch<'a> {
     pub keys: Keys<'a>,
-    /// Return the entry as it was before each change, unless that is compacted or too large.
+    /// Return the entry as it was before each change.
     pub previous: bool,
     /// Leave out writes.
     pub no_puts: bool,
@@ -101,24 +102,40 @@ impl<'a> Item<'a> for Event<'a> {
 
 impl Store {
     /// The events of a watch, as [`crate::service::Service::events`] returns them.
-    pub(super) fn collect_events(&self, watch: &Watch<'_>, from: Revision, room: usize, out: &mut Vec<u8>) -> Revision {
-        assert!(from >= self.history.compacted(), "revision {from} is compacted");
-        let (start, mut revision) = (out.len(), from);
-        let changes = self.history.range(self.history.first_at(from)..self.history.end());
-        for (visited, (position, change)) in changes.enumerate() {
-            if change.revision != revision && (out.len() - start >= room || visited >= CHANGES_MAX) {
-                return change.revision;
+    pub(super) fn collect_events(
+        &self,
+        watch: &Watch<'_>,
+        from: EventCursor,
+        room: usize,
+        out: &mut Vec<u8>,
+    ) -> EventCursor {
+        let (start, mut revision) = (out.len(), from.revision);
+        assert!(revision >= self.history.compacted(), "revision {revision} is compacted");
+        let mut revision_start = start;
+        let first = Position(self.history.first_at(revision).0 + from.offset);
+        for (visited, (position, change)) in self.history.range(first..self.history.end()).enumerate() {
+            if change.revision != revision {
+                if out.len() - start >= room || visited >= CHANGES_MAX {
+                    return change.revision.into();
+                }
+                (revision, revision_start) = (change.revision, out.len());
+            } else if watch.previous && out.len() - revision_start >= room.max(REPLY_MAX) {
+                if revision_start > start {
+                    // A part of a revision travels alone, so that the client need not look into it.
+                    out.truncate(revision_start);
+                    return revision.into();
+                }
+                return EventCursor { revision, offset: position.0 - self.history.first_at(revision).0 };
             }
-            revision = change.revision;
             let is_wanted = if change.deletes { !watch.no_deletes } else { !watch.no_puts };
             if is_wanted && watch.keys.contains(change.key.as_slice()) {
-                self.event(watch, position, change, out.len() - start < REPLY_MAX).encode(out);
+                self.event(watch, position, change).encode(out);
             }
         }
-        from.max(self.revision.next())
+        from.revision.max(self.revision.next()).into()
     }
 
-    fn event<'s>(&'s self, watch: &Watch<'_>, position: Position, change: &'s Change, has_room: bool) -> Event<'s> {
+    fn event<'s>(&'s self, watch: &Watch<'_>, position: Position, change: &'s Change) -> Event<'s> {
         let key = change.key.as_slice();
         let after = match self.history.after(position, change) {
             After::Absent => None,
@@ -126,7 +143,7 @@ impl Store {
             After::Current => Some(self.entries.get(key).expect("the key was not changed again")),
         };
         let deleted = Marks { modified: change.revision, lease: LeaseId::NONE, ..Marks::default() };
-        let before = change.before.as_ref().filter(|_| watch.previous && has_room);
+        let before = change.before.as_ref().filter(|_| watch.previous);
         Event {
             revision: change.revision,
             pair: after.map_or(Pair { key, value: b"", marks: deleted }, |entry| entry.pair(key)),

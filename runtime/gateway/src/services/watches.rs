@@ -4,9 +4,9 @@
 //! revision, which is read linearizably. So the client sees every write that begins after the answer `created`, and
 //! none that ended before its request.
 //!
-//! The member sends the events of each watch in order, whole revisions at a time, and tells how far it has got. A
-//! notice of progress for a revision is sent only after every event up to it. If the member has no leader the watch is
-//! opened again, at the revision where it stopped.
+//! The member sends the events of each watch in order, and tells how far it has got. The client gets whole revisions.
+//! A notice of progress for a revision is sent only after every event up to it. If the member refuses a watch for the
+//! moment, it is opened again at the revision where it stopped.
 
 use super::{decode, key_value, keys};
 use crate::{
@@ -54,6 +54,9 @@ struct Opened {
     next: Revision,
     /// Bytes of events that the member does not know to be sent.
     consumed: u32,
+    /// The events of revision `next` so far, if it comes in parts. They wait even if the client takes fragments:
+    /// clients expect no message of another watch between two fragments.
+    parts: Vec<Bytes>,
     notifies: bool,
     fragments: bool,
     /// The member was asked for its progress when this was the revision.
@@ -166,6 +169,7 @@ impl Stream<'_> {
             start,
             next: start,
             consumed: 0,
+            parts: Vec::new(),
             notifies: create.progress_notify,
             fragments: create.fragment,
             asked_at: None,
@@ -205,7 +209,8 @@ impl Stream<'_> {
     }
 
     fn forget(&mut self, id: i64) -> bool {
-        let Some(watch) = self.watches.remove(&id) else { return false };
+        let Some(mut watch) = self.watches.remove(&id) else { return false };
+        watch.take_parts(self.call);
         if let Some(tag) = watch.tag {
             self.tags.remove(&tag);
             self.call.unwatch(tag);
@@ -219,25 +224,23 @@ impl Stream<'_> {
     /// Sends events to the client, and a notice of progress if one is due.
     async fn pass_on(&mut self, tag: u64, next: Revision, payload: &Bytes) {
         let Some(id) = self.tags.get(&tag).copied() else { return };
-        let fragments = self.watches[&id].fragments;
+        let watch = self.watches.get_mut(&id).expect("its tag is known");
         // Every event before `next` is in this response or in earlier ones.
         let header = self.call.header(Revision(next.0 - 1));
         let base = WatchResponse { header, watch_id: id, ..Default::default() };
-        let (mut events, mut size) = (Vec::new(), 0);
-        for event in List::<Event<'_>>::new(payload).into_iter().flatten() {
-            let event = event_of(payload, &event);
-            if fragments && size >= FRAGMENT {
-                let events = std::mem::take(&mut events);
-                self.call.send(&WatchResponse { fragment: true, events, ..base.clone() }).await;
-                size = 0;
-            }
-            size += event.encoded_len();
-            events.push(event);
+        if !payload.is_empty() {
+            self.call.hold(payload.len());
+            watch.parts.push(payload.clone());
         }
-        if !events.is_empty() {
-            self.call.send(&WatchResponse { events, ..base.clone() }).await;
+        if watch.parts.iter().map(Bytes::len).sum::<usize>() > self.call.reply_max() {
+            let (revision, most) = (watch.next, self.call.reply_max() >> 20);
+            let cancel_reason =
+                format!("the events of revision {revision} have more than {most} MiB; watch it without prev_kv");
+            return self.end(WatchResponse { watch_id: id, cancel_reason, ..self.response() }).await;
         }
-        let watch = self.watches.get_mut(&id).expect("its tag is known");
+        if next > watch.next {
+            send_events(self.call, &base, &watch.take_parts(self.call), watch.fragments).await;
+        }
         (watch.next, watch.pause) = (next, RETRY_AFTER);
         watch.consumed += payload.len() as u32;
         if watch.consumed >= CREDIT / 2 {
@@ -263,6 +266,7 @@ impl Stream<'_> {
         let Some(id) = self.tags.remove(&tag) else { return };
         let watch = self.watches.get_mut(&id).expect("its tag is known");
         watch.tag = None;
+        watch.take_parts(self.call);
         let compacted = match refusal {
             Refusal::Compacted { oldest } => oldest.0.cast_signed(),
             Refusal::Invalid(_) | Refusal::TooLarge { .. } | Refusal::Overloaded { .. } => 0,
@@ -273,20 +277,18 @@ impl Stream<'_> {
                 return;
             }
         };
-        self.forget(id);
         let cancel_reason = match refusal {
             Refusal::Compacted { .. } => error::COMPACTED.text.into_owned(),
             Refusal::Overloaded { .. } => error::TOO_MANY_REQUESTS.text.into_owned(),
             _ => refusal.to_string(),
         };
-        let ended = WatchResponse {
-            watch_id: id,
-            canceled: true,
-            compact_revision: compacted,
-            cancel_reason,
-            ..self.response()
-        };
-        self.call.send(&ended).await;
+        self.end(WatchResponse { watch_id: id, compact_revision: compacted, cancel_reason, ..self.response() }).await;
+    }
+
+    /// Ends a watch that its client has not canceled.
+    async fn end(&mut self, last: WatchResponse) {
+        self.forget(last.watch_id);
+        self.call.send(&WatchResponse { canceled: true, ..last }).await;
         self.report_progress().await;
     }
 
@@ -355,10 +357,34 @@ impl Opened {
         self.start > revision.next()
     }
 
+    fn take_parts(&mut self, call: &Call) -> Vec<Bytes> {
+        call.release(self.parts.iter().map(Bytes::len).sum());
+        std::mem::take(&mut self.parts)
+    }
+
     /// Asks the member for the progress of this watch. If it is not open, the first response after that has it.
     fn ask(&mut self, call: &Call, revision: Revision) {
         self.asked_at = Some(revision);
         self.tag.into_iter().for_each(|tag| call.add_credit(tag, 0));
+    }
+}
+
+/// Sends the events in these payloads, if there are any, as one response or as its fragments.
+async fn send_events(call: &Call, base: &WatchResponse, payloads: &[Bytes], fragments: bool) {
+    let (mut events, mut size) = (Vec::new(), 0);
+    for payload in payloads {
+        for event in List::<Event<'_>>::new(payload).items() {
+            let event = event_of(payload, &event);
+            if fragments && size >= FRAGMENT {
+                call.send(&WatchResponse { fragment: true, events: std::mem::take(&mut events), ..base.clone() }).await;
+                size = 0;
+            }
+            size += event.encoded_len();
+            events.push(event);
+        }
+    }
+    if !events.is_empty() {
+        call.send(&WatchResponse { events, ..base.clone() }).await;
     }
 }
 

@@ -24,7 +24,7 @@ use ios_core::{
     membership::Roster,
     message::{ClientRequest, ClientResponse, DurableSnapshot, Refusal, RequestKey, Status},
     service::{
-        Access, Applied, Service,
+        Access, Applied, EventCursor, Service,
         store::{Limits as StoreLimits, Store},
     },
     time::{Span, Time},
@@ -41,7 +41,7 @@ const CONNECTION: u64 = 7;
 /// A watch at the member: what it asks for, and the next revision.
 struct Watched {
     payload: Bytes,
-    next: Revision,
+    next: EventCursor,
     is_asked: bool,
 }
 
@@ -155,7 +155,7 @@ impl World {
                 self.gateway.respond(ClientResponse::Refused { request: RequestKey::Tag(tag), refusal });
             }
             Action::Send(ClientRequest::Watch { tag, from, payload, .. }) => {
-                self.watches.insert(tag, Watched { payload, next: from, is_asked: true });
+                self.watches.insert(tag, Watched { payload, next: from.into(), is_asked: true });
             }
             Action::Send(ClientRequest::WatchCredit { tag, .. }) => match self.watches.get_mut(&tag) {
                 Some(watch) => watch.is_asked = true,
@@ -216,8 +216,8 @@ impl World {
         for (tag, watch) in &mut self.watches {
             let (from, mut events) = (watch.next, Vec::new());
             watch.next = self.store.events(&watch.payload, from, 1 << 10, &mut events);
-            if !events.is_empty() || std::mem::take(&mut watch.is_asked) {
-                let (next, payload) = (watch.next, events.into());
+            if !events.is_empty() || from.offset > 0 || std::mem::take(&mut watch.is_asked) {
+                let (from, next, payload) = (from.revision, watch.next.revision, events.into());
                 self.gateway.respond(ClientResponse::Events { tag: *tag, from, next, payload });
                 is_serving = true;
             }

@@ -262,3 +262,22 @@ fn a_long_revision_is_divided_only_if_the_client_asks_for_that() {
         assert_eq!(told(&mut stream, &mut world)[1..], events);
     }
 }
+
+#[test]
+fn previous_entries_all_come_or_the_watch_ends_with_the_reason() {
+    for (held, is_served) in [(64 << 20, true), (16 << 20, false)] {
+        let mut world = World::new();
+        world.limit(crate::Limits { held, ..Default::default() });
+        (0..12).for_each(|key| _ = world.put(&format!("{key}"), &"v".repeat(1 << 19)));
+        let mut stream = open(&mut world);
+        create(&mut stream, WatchCreateRequest { range_end: bytes("\0"), prev_kv: true, ..watch("0", 0) });
+        assert_eq!(told(&mut stream, &mut world), ["0 created r13"]);
+        let delete = DeleteRangeRequest { key: bytes("0"), range_end: bytes("\0"), prev_kv: false };
+        assert!(world.call::<DeleteRangeResponse>("/etcdserverpb.KV/DeleteRange", &delete).is_ok());
+        let response: WatchResponse = stream.next(&mut world).unwrap();
+        let whole = response.events.iter().filter(|event| event.prev_kv.is_some()).count();
+        let reason = "the events of revision 14 have more than 4 MiB; watch it without prev_kv";
+        let expected = if is_served { (12, false, "") } else { (0, true, reason) };
+        assert_eq!((whole, response.canceled, &*response.cancel_reason), expected);
+    }
+}
