@@ -9,7 +9,7 @@ use crate::{
 };
 use ios_core::service::{
     Access,
-    store::{Outcome, Pair, text},
+    store::{List, Outcome, Pair, paging, text},
 };
 use serde_json::{Map, Value, json};
 
@@ -23,6 +23,10 @@ pub fn run(connection: &mut Connection, global: &Global, typed: &str) -> Result<
     let outcomes = outcomes_of(&answer.reply)?;
     let exit = if outcomes.iter().all(holds) { Exit::Ok } else { Exit::False };
     if global.output == Some(Format::Json) {
+        if paging::is_cut(List::new(&request), &outcomes) {
+            let why = "the results do not fit into one reply; read fewer keys in one transaction, or add --limit";
+            return Err(Failure::new(Exit::Error, why));
+        }
         let results: Vec<Value> = outcomes.iter().map(result).collect();
         let object = json!({"operation": "transaction", "revision": answer.revision.0, "results": results});
         return line(object).map(|()| exit);

@@ -153,3 +153,17 @@ fn the_example_draws_every_ticket_once_though_the_leader_dies() {
     cluster.kill(leader);
     assert_eq!(drawing.join().unwrap().unwrap().len(), 800);
 }
+
+#[test]
+fn a_transaction_returns_all_that_it_reads_or_fails() {
+    let cluster = Cluster::start(1, "");
+    let store = Store::new(&[cluster.client_address(0)], TIMEOUT).unwrap();
+    [b"a", b"b", b"c"].iter().for_each(|key| _ = store.put(*key, &vec![b'v'; 1_000_000]).unwrap());
+    let inner = Transaction::default().then(Operation::get(b"b"));
+    let two = Transaction::default().then(Operation::get(b"a")).then(inner.operation());
+    assert_eq!(store.commit(&two).unwrap().entries.len(), 2);
+    let three = store.commit(&two.then(Operation::get(b"c"))).map(|committed| committed.entries.len());
+    assert!(matches!(three, Err(StoreError::Refused(Problem::TooLarge))), "{three:?}");
+    let output = cluster.command(&["txn", "get a; get b; get c", "-o", "json"]).output().unwrap();
+    assert!(!output.status.success() && String::from_utf8_lossy(&output.stderr).contains("do not fit"));
+}

@@ -15,7 +15,7 @@ use ios_core::{
             BadRequest, Brief, By, Found, Keys, List, Marks, Operation, Order, Outcome as Answer, Pair, Part, Problem,
             Range, Reply, Transaction, Watch,
             codec::encode_list,
-            paging::rest,
+            paging::{is_cut, rest},
             request::{check, encode},
         },
     },
@@ -185,19 +185,17 @@ impl Store {
         })
     }
 
-    /// Executes a transaction: all of one branch, or nothing.
+    /// Executes a transaction: all of one branch, or nothing. It is refused with [`Problem::TooLarge`] if what it reads
+    /// does not fit into one reply.
     pub fn commit(&self, transaction: &Transaction) -> Result<Committed, StoreError> {
-        self.one(transaction.operation(), |revision, answer| match answer {
-            Answer::Branch { held, outcomes } => {
-                let read = outcomes.iter().filter_map(|outcome| match outcome {
-                    Answer::Found(found) => Some(found.pairs),
-                    _ => None,
-                });
-                let entries = read.flat_map(|pairs| pairs.items().map(entry).collect::<Vec<_>>()).collect();
-                Some(Committed { held, revision, entries })
-            }
-            _ => None,
-        })
+        let operations = [transaction.operation()];
+        let (revision, reply) = self.execute(&operations)?;
+        let answers = outcomes(&reply)?;
+        let [Answer::Branch { held, .. }] = answers[..] else { return Err(StoreError::UnexpectedReply) };
+        if is_cut(List::new(&encode_list(&operations)), &answers) {
+            return Err(StoreError::Refused(Problem::TooLarge));
+        }
+        Ok(Committed { held, revision, entries: entries_read(&answers) })
     }
 
     /// Selects the keys that begin with `prefix`, to read or count them.
@@ -293,7 +291,8 @@ impl Store {
         Ok(Changes::new(self.client.watch(watch.to_bytes(), from)))
     }
 
-    /// Executes several operations atomically. Decode the reply with [`Reply::decode`].
+    /// Executes several operations atomically. Decode the reply with [`Reply::decode`]. If they only read, a range that
+    /// does not fit into the reply ends early, with [`Found::more`].
     pub fn all(&self, operations: &[Operation<'_>]) -> Result<Bytes, StoreError> {
         self.execute(operations).map(|(_, reply)| reply)
     }
@@ -398,6 +397,16 @@ impl Value {
 
 fn entry(pair: Pair<'_>) -> Entry {
     (pair.key.to_vec(), Value::of(pair))
+}
+
+/// The entries that these operations have read, those in nested transactions included.
+fn entries_read(answers: &[Answer<'_>]) -> Vec<Entry> {
+    let entries = |answer: &Answer<'_>| match answer {
+        Answer::Found(found) => found.pairs.items().map(entry).collect(),
+        Answer::Branch { outcomes, .. } => entries_read(outcomes),
+        _ => Vec::new(),
+    };
+    answers.iter().flat_map(entries).collect()
 }
 
 /// Returns `None` if the store refused a request because its lease has ended.

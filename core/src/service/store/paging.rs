@@ -27,3 +27,15 @@ pub fn rest(request: &[u8], revision: Revision, reply: &[u8]) -> Option<Bytes> {
     let at = if range.at == Revision(0) { revision } else { range.at };
     encode(&[Operation::Range(Range { keys: range.keys.starting_at(found.next), at, limit, ..range })]).ok()
 }
+
+/// Whether a range among these operations ends before its own limit, because the reply is full. Only a request that
+/// writes nothing has such outcomes.
+pub fn is_cut(operations: List<'_, Operation<'_>>, outcomes: &[Outcome<'_>]) -> bool {
+    operations.into_iter().flatten().zip(outcomes).any(|both| match both {
+        (Operation::Range(range), Outcome::Found(found)) => found.more && found.count < u64::from(range.limit),
+        (Operation::If { then, otherwise, .. }, Outcome::Branch { held, outcomes }) => {
+            is_cut(if *held { then } else { otherwise }, outcomes)
+        }
+        _ => false,
+    })
+}
