@@ -107,8 +107,8 @@ async fn execute_transaction(call: &Call, transaction: &TxnRequest, reading: Rea
     let mut partial = transactions::take(transaction, reading, &reply, outcome(&reply)?)?;
     partial.read_on(call, revision).await?;
     let mut response = partial.response;
-    transactions::add_headers(&mut response, call.header(revision));
-    Ok(response)
+    transactions::add_headers(&mut response, revision);
+    Ok(TxnResponse { header: call.header(revision), ..response })
 }
 
 pub async fn compact(call: &Call, compact: CompactionRequest) -> Result<CompactionResponse, Error> {

@@ -262,16 +262,31 @@ impl Partial<'_> {
     }
 }
 
-/// Etcd gives the responses inside of a transaction a header with the revision only.
-pub(super) fn add_headers(response: &mut TxnResponse, header: Option<ResponseHeader>) {
-    response.header = header;
-    let inner = header.map(|header| ResponseHeader { revision: header.revision, ..Default::default() });
+/// Gives each response inside a header with only a revision: that of the state after its operation. So a watch from
+/// the revision after that of a range sees the writes that follow the range. `revision` is the one after the whole
+/// transaction.
+pub(super) fn add_headers(response: &mut TxnResponse, revision: Revision) {
+    let mut headers = Vec::new();
+    collect_headers(response, &mut headers);
+    let before = headers.iter().position(|(_, has_written)| *has_written).unwrap_or(0);
+    for (position, (header, _)) in headers.into_iter().enumerate() {
+        let revision = revision.0.cast_signed() - i64::from(position < before);
+        *header = Some(ResponseHeader { revision, ..Default::default() });
+    }
+}
+
+/// The headers of all operations in their order, each with whether its operation has changed a key. As in etcd, the
+/// header of a nested transaction stays empty.
+fn collect_headers<'r>(response: &'r mut TxnResponse, headers: &mut Vec<(&'r mut Option<ResponseHeader>, bool)>) {
     for operation in &mut response.responses {
         match &mut operation.response {
-            Some(Response::ResponseRange(range)) => range.header = inner,
-            Some(Response::ResponsePut(put)) => put.header = inner,
-            Some(Response::ResponseDeleteRange(delete)) => delete.header = inner,
-            Some(Response::ResponseTxn(nested)) => add_headers(nested, inner),
+            Some(Response::ResponseRange(range)) => headers.push((&mut range.header, false)),
+            Some(Response::ResponsePut(put)) => headers.push((&mut put.header, true)),
+            Some(Response::ResponseDeleteRange(delete)) => headers.push((&mut delete.header, delete.deleted > 0)),
+            Some(Response::ResponseTxn(nested)) => {
+                nested.header = Some(ResponseHeader::default());
+                collect_headers(nested, headers);
+            }
             None => {}
         }
     }

@@ -2,7 +2,7 @@
 
 use super::{Failure, World, bytes, failure};
 use crate::messages::etcdserverpb::{
-    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse,
+    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, ResponseOp, TxnRequest, TxnResponse,
     compare::{CompareResult, CompareTarget, TargetUnion},
     request_op::Request,
     response_op::Response,
@@ -148,4 +148,18 @@ fn long_ranges_in_a_transaction_that_only_reads_are_whole() {
     let Some(Response::ResponseTxn(inner)) = &response.responses[1].response else { panic!("{response:?}") };
     let lengths = [&response.responses[0], &inner.responses[0], &inner.responses[1]];
     assert_eq!(lengths.map(|operation| length(&operation.response)), [5, 1, 5]);
+}
+
+#[test]
+fn operations_before_the_first_write_have_the_revision_before_it() {
+    let mut world = World::new();
+    let response = execute(&mut world, &then(vec![get("a"), delete("x", ""), put("a"), get("a")])).unwrap();
+    let header = |operation: ResponseOp| match operation.response.unwrap() {
+        Response::ResponseRange(range) => range.header,
+        Response::ResponsePut(put) => put.header,
+        Response::ResponseDeleteRange(delete) => delete.header,
+        Response::ResponseTxn(nested) => nested.header,
+    };
+    let revisions: Vec<i64> = response.responses.into_iter().map(|op| header(op).unwrap().revision).collect();
+    assert_eq!(revisions, [1, 1, 2, 2]);
 }
