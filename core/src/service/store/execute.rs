@@ -27,12 +27,14 @@ struct Execution<'a> {
     revision: Revision,
     /// Operations executed so far.
     operations: u32,
+    may_rewrite: bool,
 }
 
 impl Store {
     pub(super) fn execute(&mut self, at: &Applied, request: &[u8], reply: &mut Vec<u8>) {
         let start = self.history.end();
-        let mut execution = Execution { at, revision: Revision(self.revision.0 + 1), operations: 0 };
+        let mut execution =
+            Execution { at, revision: Revision(self.revision.0 + 1), operations: 0, may_rewrite: false };
         let mut writer = Writer::new(reply);
         let result = self.run(&mut execution, List::new(request), &mut writer);
         if let Err(problem) = result {
@@ -101,6 +103,10 @@ impl Store {
                     self.revision = self.revision.max(revision);
                     writer.done();
                 }
+                Operation::AllowRewrites => {
+                    execution.may_rewrite = true;
+                    writer.done();
+                }
                 read => self.read(read, Need::All, writer)?,
             }
         }
@@ -143,7 +149,7 @@ impl Store {
         let key_hash = xxh3_64(key);
         let Some((stored, entry)) = self.entries.get_mut(key, key_hash) else {
             let key = Key::new(key);
-            if self.history.deleted_at(&key) == Some(modified) {
+            if self.history.deleted_at(&key) == Some(modified) && !execution.may_rewrite {
                 return Err(Problem::Twice(Box::from(key.as_slice())));
             }
             let Attach::To(lease) = lease else { return Err(Problem::Missing(Box::from(key.as_slice()))) };
@@ -152,7 +158,7 @@ impl Store {
             self.history.push(modified, key, None, false);
             return Ok(());
         };
-        if entry.marks.modified == modified {
+        if entry.marks.modified == modified && !execution.may_rewrite {
             return Err(Problem::Twice(Box::from(key)));
         }
         // The same as `replace`, without another search for the key.
@@ -181,7 +187,7 @@ impl Store {
         let mut deleted = Vec::new();
         let mut next = None;
         for (key, entry) in self.entries_at(keys, Revision(u64::MAX)) {
-            if entry.is_some_and(|entry| entry.marks.modified == execution.revision) {
+            if entry.is_some_and(|entry| entry.marks.modified == execution.revision) && !execution.may_rewrite {
                 return Err(Problem::Twice(Box::from(key.as_slice())));
             }
             if deleted.len() == limit as usize {

@@ -1,9 +1,10 @@
 //! The key-value store: an ordered map of bytes to bytes, with one history of all changes.
 //!
 //! Every request that changes a key gets the next global *revision*, and all its changes carry it. An empty store is at
-//! revision 1. A request changes each key at most once, and either all of it takes effect or nothing. For each key the
-//! store keeps its value, the revisions at which it was *created* and last *modified*, its *version* (the number of
-//! writes since it was created), and its lease. This is the data model of etcd v3.
+//! revision 1. A request changes each key at most once, unless it has [`Operation::AllowRewrites`], and either all of
+//! it takes effect or nothing. For each key the store keeps its value, the revisions at which it was *created* and last
+//! *modified*, its *version* (the number of writes since it was created), and its lease. This is the data model of etcd
+//! v3.
 //!
 //! The [`history`] holds all changes since the last compaction. Reads of old revisions and watches use it.
 //!

@@ -19,6 +19,7 @@
 //!            0b  from u64                                    list leases
 //!            0c  revision u64                                compact
 //!            0d  revision u64                                raise the revision
+//!            0e                                              allow rewrites
 //! keys       00 key | 01 from to | 02 from
 //! compare    keys  relation u8  target u8  (value | u64)
 //! ```
@@ -273,6 +274,9 @@ pub enum Operation<'a> {
     Raise {
         revision: Revision,
     },
+    /// Lets the operations after it change a key that this request has changed already. Each change is an event. Etcd
+    /// accepts some transactions that put and delete the same key.
+    AllowRewrites,
 }
 
 impl<'a> Operation<'a> {
@@ -325,6 +329,7 @@ impl<'a> Operation<'a> {
             Operation::Leases { .. } => "lease list",
             Operation::Compact { .. } => "compaction",
             Operation::Raise { .. } => "raise of the revision",
+            Operation::AllowRewrites => "permission to rewrite",
         }
     }
 
@@ -377,6 +382,7 @@ const SHOW_LEASE: u8 = 10;
 const LEASES: u8 = 11;
 const COMPACT: u8 = 12;
 const RAISE: u8 = 13;
+const ALLOW_REWRITES: u8 = 14;
 
 /// The flags of a range: which optional fields follow. The last two are the [`Part`].
 mod range_flags {
@@ -560,6 +566,7 @@ impl<'a> Item<'a> for Operation<'a> {
             Operation::Leases { from } => push_numbers(out, LEASES, [from.0]),
             Operation::Compact { revision } => push_numbers(out, COMPACT, [revision.0]),
             Operation::Raise { revision } => push_numbers(out, RAISE, [revision.0]),
+            Operation::AllowRewrites => out.push(ALLOW_REWRITES),
         }
     }
 
@@ -590,6 +597,7 @@ impl<'a> Item<'a> for Operation<'a> {
             LEASES => Operation::Leases { from: LeaseId(from.u64()?) },
             COMPACT => Operation::Compact { revision: Revision(from.u64()?) },
             RAISE => Operation::Raise { revision: Revision(from.u64()?) },
+            ALLOW_REWRITES => Operation::AllowRewrites,
             _ => return None,
         })
     }

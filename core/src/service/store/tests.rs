@@ -585,3 +585,19 @@ fn a_watch_sees_each_change_once_and_in_order() {
     shop.store.changes_after(Revision(4), &mut |revision, key| keys.push((revision.0, key.to_vec())));
     assert_eq!(keys, [(5, b"a".to_vec())]);
 }
+
+#[test]
+fn a_request_that_allows_it_changes_a_key_several_times() {
+    let mut shop = Shop::default();
+    shop.run(&[put(b"a", b"1")]);
+    let rewrites = [Operation::AllowRewrites, Operation::delete(b"a"), put(b"a", b"2"), Operation::delete(b"a")];
+    let before = shop.store.clone();
+    shop.run(&[&rewrites[..], &[Operation::put_with_lease(b"b", b"", LeaseId(9))]].concat());
+    assert_eq!((&shop.store.history, &shop.store.entries), (&before.history, &before.entries), "it is taken back");
+    shop.run(&rewrites);
+    assert_eq!(
+        events(&shop.store, Watch { previous: true, ..Watch::new(Keys::ALL) }, 3, 9999),
+        "3: deleted a=@0.3.0 was a=1@2.2.1; 3: a=2@3.3.1; 3: deleted a=@0.3.0 was a=1@2.2.1; next 4"
+    );
+    assert_eq!(shop.one(Operation::Range(Range { at: Revision(2), ..Range::new(Keys::ALL) })), "a=1@2.2.1");
+}

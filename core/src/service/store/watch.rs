@@ -143,7 +143,12 @@ impl Store {
             After::Current => Some(self.entries.get(key).expect("the key was not changed again")),
         };
         let deleted = Marks { modified: change.revision, lease: LeaseId::NONE, ..Marks::default() };
-        let before = change.before.as_ref().filter(|_| watch.previous);
+        let mut before = change.before.as_ref().filter(|_| watch.previous);
+        if before.is_some_and(|entry| entry.marks.modified == change.revision) {
+            // The same request has written it, so no client has seen it. As in etcd, the entry before that counts.
+            let first = self.history.first_after(Revision(change.revision.0 - 1), position);
+            before = first.and_then(|first| first.before.as_ref());
+        }
         Event {
             revision: change.revision,
             pair: after.map_or(Pair { key, value: b"", marks: deleted }, |entry| entry.pair(key)),

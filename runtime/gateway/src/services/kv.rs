@@ -96,13 +96,18 @@ pub async fn delete(call: &Call, delete: DeleteRangeRequest) -> Result<DeleteRan
 }
 
 pub async fn transaction(call: &Call, transaction: TxnRequest) -> Result<TxnResponse, Error> {
-    transactions::check(&transaction)?;
-    let execute = async |reading| execute_transaction(call, &transaction, reading).await;
+    let rewrites = transactions::check(&transaction)?;
+    let execute = async |reading| execute_transaction(call, &transaction, rewrites, reading).await;
     if transactions::writes(&transaction) { execute(Reading::AtOnce).await } else { Reading::choose(execute).await }
 }
 
-async fn execute_transaction(call: &Call, transaction: &TxnRequest, reading: Reading) -> Result<TxnResponse, Error> {
-    let (mode, payload) = transactions::encode(transaction, reading);
+async fn execute_transaction(
+    call: &Call,
+    transaction: &TxnRequest,
+    rewrites: bool,
+    reading: Reading,
+) -> Result<TxnResponse, Error> {
+    let (mode, payload) = transactions::encode(transaction, rewrites, reading);
     let (revision, reply) = call.execute(mode, payload).await?;
     let mut partial = transactions::take(transaction, reading, &reply, outcome(&reply)?)?;
     partial.read_on(call, revision).await?;

@@ -3,7 +3,6 @@
 use super::{
     keys, kv,
     ranges::{self, Reading},
-    request,
 };
 use crate::{
     calls::Call,
@@ -28,14 +27,15 @@ const LIST_MAX: usize = 128;
 
 // ---- Checks.
 
-pub(super) fn check(transaction: &TxnRequest) -> Result<(), Error> {
+/// Returns whether the transaction may both put and delete a key, which etcd accepts in some cases.
+pub(super) fn check(transaction: &TxnRequest) -> Result<bool, Error> {
+    let count = 1 + check_operations(transaction, LIST_MAX)?;
     // The next check compares each put with each deletion, so there must not be many.
-    if 1 + check_operations(transaction, LIST_MAX)? > OPERATIONS_MAX {
+    if count > OPERATIONS_MAX {
         return Err(error::TOO_MANY_OPERATIONS);
     }
-    check_writes(&transaction.success)?;
-    check_writes(&transaction.failure)?;
-    Ok(())
+    let rewrites = check_writes(&transaction.success)?.overlap() | check_writes(&transaction.failure)?.overlap();
+    if count + usize::from(rewrites) > OPERATIONS_MAX { Err(error::TOO_MANY_OPERATIONS) } else { Ok(rewrites) }
 }
 
 /// Checks the operations one by one. Those of a nested transaction count for the one around it too. Returns how many
@@ -74,13 +74,18 @@ struct Writes<'a> {
 
 impl<'a> Writes<'a> {
     fn put(&mut self, key: &'a [u8]) -> Result<(), Error> {
-        let is_new = self.put.insert(key) && !self.deleted.iter().any(|keys| keys.contains(key));
-        if is_new { Ok(()) } else { Err(error::DUPLICATE_KEY) }
+        // Etcd's check takes the end `\0` for a key, so a deletion without an end is in the way of no put.
+        let is_deleted = self.deleted.iter().any(|keys| !matches!(keys, Keys::From(_)) && keys.contains(key));
+        if self.put.insert(key) && !is_deleted { Ok(()) } else { Err(error::DUPLICATE_KEY) }
+    }
+
+    fn overlap(&self) -> bool {
+        self.deleted.iter().any(|keys| self.put.range(keys.first()..).next().is_some_and(|key| keys.contains(key)))
     }
 }
 
 /// Refuses a branch that may put one key twice, or a key that it deletes. Only one branch of a nested transaction is
-/// executed, so both may put the same key.
+/// executed, so both may put the same key. As in etcd, a nested transaction may delete what an earlier one puts.
 fn check_writes(operations: &[RequestOp]) -> Result<Writes<'_>, Error> {
     let requests = || operations.iter().filter_map(|operation| operation.request.as_ref());
     let mut writes = Writes::default();
@@ -115,12 +120,14 @@ pub(super) fn writes(transaction: &TxnRequest) -> bool {
 }
 
 /// The request for the store, and how it is executed.
-pub(super) fn encode(transaction: &TxnRequest, reading: Reading) -> (Ask, Bytes) {
-    let [compares, then, otherwise] = lists(transaction, reading);
-    let (compares, then, otherwise) = (List::new(&compares), List::new(&then), List::new(&otherwise));
-    let operation = Operation::If { compares, then, otherwise };
+pub(super) fn encode(transaction: &TxnRequest, rewrites: bool, reading: Reading) -> (Ask, Bytes) {
+    let mut request = Vec::new();
+    if rewrites {
+        Operation::AllowRewrites.encode(&mut request);
+    }
+    push(transaction, reading, &mut request);
     let mode = if writes(transaction) { Ask::Write } else { ranges::mode(is_serializable(transaction)) };
-    (mode, request(operation))
+    (mode, request.into())
 }
 
 /// Whether any member may answer it: all its operations are serializable reads.
@@ -134,10 +141,12 @@ fn is_serializable(transaction: &TxnRequest) -> bool {
         })
 }
 
-fn lists(transaction: &TxnRequest, reading: Reading) -> [Vec<u8>; 3] {
+fn push(transaction: &TxnRequest, reading: Reading, out: &mut Vec<u8>) {
     let mut compares = Vec::new();
     transaction.compare.iter().for_each(|compare| compare_in_store(compare).encode(&mut compares));
-    [compares, operations(&transaction.success, reading), operations(&transaction.failure, reading)]
+    let [then, otherwise] = [&transaction.success, &transaction.failure].map(|list| operations(list, reading));
+    Operation::If { compares: List::new(&compares), then: List::new(&then), otherwise: List::new(&otherwise) }
+        .encode(out);
 }
 
 fn operations(list: &[RequestOp], reading: Reading) -> Vec<u8> {
@@ -147,11 +156,7 @@ fn operations(list: &[RequestOp], reading: Reading) -> Vec<u8> {
             Request::RequestRange(range) => ranges::push(range, reading, &mut out),
             Request::RequestPut(put) => kv::put_operation(put).encode(&mut out),
             Request::RequestDeleteRange(delete) => kv::delete_operation(delete).encode(&mut out),
-            Request::RequestTxn(nested) => {
-                let [compares, then, otherwise] = lists(nested, reading);
-                let (compares, then, otherwise) = (List::new(&compares), List::new(&then), List::new(&otherwise));
-                Operation::If { compares, then, otherwise }.encode(&mut out);
-            }
+            Request::RequestTxn(nested) => push(nested, reading, &mut out),
         }
     }
     out

@@ -163,3 +163,12 @@ fn operations_before_the_first_write_have_the_revision_before_it() {
     let revisions: Vec<i64> = response.responses.into_iter().map(|op| header(op).unwrap().revision).collect();
     assert_eq!(revisions, [1, 1, 2, 2]);
 }
+
+#[test]
+fn a_deletion_without_an_end_may_be_followed_by_a_put() {
+    let mut world = World::new();
+    world.put("b", "old");
+    assert!(execute(&mut world, &then(vec![delete("a", "\0"), put("b")])).is_ok());
+    let (value, marks) = world.store.get(b"b").unwrap();
+    assert_eq!((value, marks.version, marks.created.0), (&b"v"[..], 1, 3));
+}
