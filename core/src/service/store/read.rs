@@ -127,10 +127,9 @@ impl Store {
             writer.visit()?;
             entries.extend(entry.filter(|entry| is_wanted(range, &entry.marks)).map(|entry| (key, entry)));
         }
-        entries.sort_by(|(_, one), (_, other)| compare_by(range.order.by, one, other));
-        if range.order.descending {
-            entries.reverse();
-        }
+        // The sort is stable, so ties stay in the order of their keys in both directions.
+        let Order { by, descending } = range.order;
+        entries.sort_by(|one, other| if descending { compare_by(by, other, one) } else { compare_by(by, one, other) });
         let mut found = writer.pairs(false);
         for (key, entry) in entries.iter().take(range.limit as usize) {
             if range.part == Part::Count {
@@ -184,11 +183,10 @@ fn is_wanted(range: &Range<'_>, marks: &Marks) -> bool {
     within(range.modified, marks.modified) && within(range.created, marks.created)
 }
 
-fn compare_by(by: By, one: &Entry, other: &Entry) -> Ordering {
+fn compare_by(by: By, (one_key, one): &(&Key, &Entry), (other_key, other): &(&Key, &Entry)) -> Ordering {
     let (a, b) = (&one.marks, &other.marks);
     match by {
-        // The entries come in the order of their keys, and the sort is stable.
-        By::Key => Ordering::Equal,
+        By::Key => one_key.cmp(other_key),
         By::Version => a.version.cmp(&b.version),
         By::Created => a.created.cmp(&b.created),
         By::Modified => a.modified.cmp(&b.modified),

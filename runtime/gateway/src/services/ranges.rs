@@ -50,7 +50,11 @@ impl Reading {
         let limit = Some(request.limit.cast_unsigned()).filter(|_| request.limit > 0 && self != Self::Unsorted)?;
         // The store stops after some time, and does not know whether any key follows. One more key tells.
         let is_open = self == Self::InPieces && order(request) == Order::default();
-        Some(limit + u64::from(is_open))
+        Some(limit + u64::from(is_open || is_cut_first(request)))
+    }
+
+    fn sorts_here(self, request: &RangeRequest) -> bool {
+        self.limit(request).is_none() || is_cut_first(request)
     }
 }
 
@@ -58,7 +62,7 @@ pub(super) fn check(request: &RangeRequest) -> Result<(), Error> {
     if request.key.is_empty() {
         return Err(error::EMPTY_KEY);
     }
-    if SortOrder::try_from(request.sort_order).is_err() || SortTarget::try_from(request.sort_target).is_err() {
+    if SortOrder::try_from(request.sort_order).is_ok() && SortTarget::try_from(request.sort_target).is_err() {
         return Err(error::BAD_SORT);
     }
     Ok(())
@@ -79,10 +83,19 @@ pub(super) fn push(request: &RangeRequest, reading: Reading, out: &mut Vec<u8>) 
 
 /// Whether the number of keys differs from the number of those that are returned.
 pub(super) fn needs_count(request: &RangeRequest) -> bool {
-    let bounds =
-        [request.min_mod_revision, request.max_mod_revision, request.min_create_revision, request.max_create_revision];
     let is_limited = request.limit > 0 && !request.range_end.is_empty();
-    !request.count_only && (is_limited || bounds != [0; 4])
+    !request.count_only && (is_limited || is_filtered(request))
+}
+
+fn is_filtered(request: &RangeRequest) -> bool {
+    [request.min_mod_revision, request.max_mod_revision, request.min_create_revision, request.max_create_revision]
+        != [0; 4]
+}
+
+/// With a limit and a sort target, but neither a sort order nor a filter, etcd sorts only the first `limit + 1` keys.
+fn is_cut_first(request: &RangeRequest) -> bool {
+    let has_only_target = request.sort_order == SortOrder::None as i32 && request.sort_target() != SortTarget::Key;
+    request.limit > 0 && has_only_target && !is_filtered(request)
 }
 
 fn count(request: &RangeRequest) -> Range<'_> {
@@ -101,10 +114,11 @@ fn range(request: &RangeRequest, reading: Reading, known: usize) -> Range<'_> {
         (Revision(first.max(0).cast_unsigned()), Revision(last))
     };
     let limit = reading.limit(request);
-    let needs_values = limit.is_none() && request.sort_target() == SortTarget::Value;
+    let is_sorted_here = reading.sorts_here(request);
+    let needs_values = is_sorted_here && request.sort_target() == SortTarget::Value;
     Range {
         limit: limit.and_then(|limit| u32::try_from(limit - known as u64).ok()).unwrap_or(u32::MAX),
-        order: if limit.is_some() { order(request) } else { Order::default() },
+        order: if is_sorted_here { Order::default() } else { order(request) },
         part: if request.keys_only && !needs_values { Part::Keys } else { Part::Entries },
         modified: within(request.min_mod_revision, request.max_mod_revision),
         created: within(request.min_create_revision, request.max_create_revision),
@@ -112,7 +126,11 @@ fn range(request: &RangeRequest, reading: Reading, known: usize) -> Range<'_> {
     }
 }
 
+/// As in etcd, an unknown sort order leaves the keys in their own order.
 fn order(request: &RangeRequest) -> Order {
+    if SortOrder::try_from(request.sort_order).is_err() {
+        return Order::default();
+    }
     let by = match request.sort_target() {
         SortTarget::Key => By::Key,
         SortTarget::Version => By::Version,
@@ -205,7 +223,10 @@ impl Partial {
         if !request.count_only && !needs_count(request) {
             self.response.count = self.response.kvs.len() as i64;
         }
-        if self.reading.limit(request).is_none() {
+        if is_cut_first(request) {
+            self.response.kvs.truncate(request.limit as usize + 1);
+        }
+        if self.reading.sorts_here(request) {
             sort(order(request), &mut self.response.kvs);
         }
         if request.limit > 0 && self.response.kvs.len() as u64 > request.limit.cast_unsigned() {
@@ -219,15 +240,16 @@ impl Partial {
     }
 }
 
+/// Ties stay in the order of their keys in both directions.
 fn sort(order: Order, pairs: &mut [KeyValue]) {
-    match order.by {
-        By::Key => {}
-        By::Version => pairs.sort_by_key(|pair| pair.version),
-        By::Created => pairs.sort_by_key(|pair| pair.create_revision),
-        By::Modified => pairs.sort_by_key(|pair| pair.mod_revision),
-        By::Value => pairs.sort_by(|one, other| one.value.cmp(&other.value)),
-    }
-    if order.descending {
-        pairs.reverse();
+    let compare = |one: &KeyValue, other: &KeyValue| match order.by {
+        By::Key => one.key.cmp(&other.key),
+        By::Version => one.version.cmp(&other.version),
+        By::Created => one.create_revision.cmp(&other.create_revision),
+        By::Modified => one.mod_revision.cmp(&other.mod_revision),
+        By::Value => one.value.cmp(&other.value),
+    };
+    if order != Order::default() {
+        pairs.sort_by(|one, other| if order.descending { compare(other, one) } else { compare(one, other) });
     }
 }

@@ -64,6 +64,7 @@ fn ranges_are_sorted_before_they_are_cut() {
     let cases = [
         (SortTarget::Key, SortOrder::Descend, "cba"),
         (SortTarget::Version, SortOrder::Ascend, "bca"),
+        (SortTarget::Version, SortOrder::Descend, "abc"),
         (SortTarget::Create, SortOrder::Descend, "cba"),
         (SortTarget::Mod, SortOrder::None, "bca"),
         (SortTarget::Value, SortOrder::Ascend, "bca"),
