@@ -81,6 +81,7 @@ impl Store {
     fn range(&self, range: &Range<'_>, need: Need, writer: &mut Writer<'_>) -> Result<(), Problem> {
         let at = match range.at {
             Revision(0) => Revision(u64::MAX),
+            Range::NEGATIVE => return Err(Problem::Compacted(self.history.compacted())),
             at if at > self.revision => return Err(Problem::Future(self.revision)),
             at if at < self.history.compacted() => return Err(Problem::Compacted(self.history.compacted())),
             at => at,
@@ -204,7 +205,8 @@ fn compares(compare: &Compare<'_>, marks: &Marks, value: Option<&[u8]>) -> bool 
         Target::Version(version) => marks.version.cmp(&version),
         Target::Created(revision) => marks.created.cmp(&revision),
         Target::Modified(revision) => marks.modified.cmp(&revision),
-        Target::Lease(lease) => marks.lease.cmp(&lease),
+        // Clients of etcd may choose negative ids.
+        Target::Lease(lease) => marks.lease.0.cast_signed().cmp(&lease.0.cast_signed()),
     };
     match compare.relation {
         Relation::Equal => order == Ordering::Equal,

@@ -182,6 +182,9 @@ pub struct Range<'a> {
 const ANY: (Revision, Revision) = (Revision(0), Revision(u64::MAX));
 
 impl<'a> Range<'a> {
+    /// A value of `at` that stands for the negative revisions of etcd. It is refused as compacted.
+    pub const NEGATIVE: Revision = Revision(1 << 63);
+
     /// All entries of these keys in the current state, in the order of their keys.
     pub const fn new(keys: Keys<'a>) -> Self {
         let order = Order { by: By::Key, descending: false };

@@ -107,7 +107,7 @@ async fn execute_transaction(
     rewrites: bool,
     reading: Reading,
 ) -> Result<TxnResponse, Error> {
-    let (mode, payload) = transactions::encode(transaction, rewrites, reading);
+    let (mode, payload) = transactions::encode(transaction, rewrites, reading, compacted(call));
     let (revision, reply) = call.execute(mode, payload).await?;
     let mut partial = transactions::take(transaction, reading, &reply, outcome(&reply)?)?;
     partial.read_on(call, revision).await?;
@@ -116,7 +116,15 @@ async fn execute_transaction(
     Ok(TxnResponse { header: call.header(revision), ..response })
 }
 
+/// The revision of the last compaction. Before the first one, etcd has -1.
+fn compacted(call: &Call) -> i64 {
+    call.member(|member| if member.oldest == Revision(0) { -1 } else { member.oldest.0.cast_signed() })
+}
+
 pub async fn compact(call: &Call, compact: CompactionRequest) -> Result<CompactionResponse, Error> {
+    if compact.revision == 0 && compacted(call) < 0 {
+        return Ok(CompactionResponse { header: call.header(call.current_revision().await?) });
+    }
     let revision = Revision(compact.revision.max(0).cast_unsigned());
     let (revision, reply) = call.execute(Ask::Write, request(Operation::Compact { revision })).await?;
     outcome(&reply)?;

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use ios_core::{
     client::Ask,
     ids::{LeaseId, Revision},
-    service::store::{self, Keys, List, OPERATIONS_MAX, Operation, Outcome, Relation, Target, codec::Item},
+    service::store::{self, Keys, List, OPERATIONS_MAX, Operation, Outcome, Range, Relation, Target, codec::Item},
 };
 use std::collections::BTreeSet;
 
@@ -119,13 +119,13 @@ pub(super) fn writes(transaction: &TxnRequest) -> bool {
     })
 }
 
-/// The request for the store, and how it is executed.
-pub(super) fn encode(transaction: &TxnRequest, rewrites: bool, reading: Reading) -> (Ask, Bytes) {
+/// The request for the store, and how it is executed. `compacted` is the revision of the last compaction, or -1.
+pub(super) fn encode(transaction: &TxnRequest, rewrites: bool, reading: Reading, compacted: i64) -> (Ask, Bytes) {
     let mut request = Vec::new();
     if rewrites {
         Operation::AllowRewrites.encode(&mut request);
     }
-    push(transaction, reading, &mut request);
+    push(transaction, reading, compacted, &mut request);
     let mode = if writes(transaction) { Ask::Write } else { ranges::mode(is_serializable(transaction)) };
     (mode, request.into())
 }
@@ -141,22 +141,27 @@ fn is_serializable(transaction: &TxnRequest) -> bool {
         })
 }
 
-fn push(transaction: &TxnRequest, reading: Reading, out: &mut Vec<u8>) {
+fn push(transaction: &TxnRequest, reading: Reading, compacted: i64, out: &mut Vec<u8>) {
     let mut compares = Vec::new();
     transaction.compare.iter().for_each(|compare| compare_in_store(compare).encode(&mut compares));
-    let [then, otherwise] = [&transaction.success, &transaction.failure].map(|list| operations(list, reading));
+    let [then, otherwise] =
+        [&transaction.success, &transaction.failure].map(|list| operations(list, reading, compacted));
     Operation::If { compares: List::new(&compares), then: List::new(&then), otherwise: List::new(&otherwise) }
         .encode(out);
 }
 
-fn operations(list: &[RequestOp], reading: Reading) -> Vec<u8> {
+fn operations(list: &[RequestOp], reading: Reading, compacted: i64) -> Vec<u8> {
     let mut out = Vec::new();
     for operation in list {
         match operation.request.as_ref().expect("it was checked") {
+            // Outside of a transaction, etcd takes a negative revision for the current one.
+            Request::RequestRange(range) if range.revision < compacted.min(0) => {
+                Operation::Range(Range { at: Range::NEGATIVE, ..Range::new(Keys::One(&range.key)) }).encode(&mut out);
+            }
             Request::RequestRange(range) => ranges::push(range, reading, &mut out),
             Request::RequestPut(put) => kv::put_operation(put).encode(&mut out),
             Request::RequestDeleteRange(delete) => kv::delete_operation(delete).encode(&mut out),
-            Request::RequestTxn(nested) => push(nested, reading, &mut out),
+            Request::RequestTxn(nested) => push(nested, reading, compacted, &mut out),
         }
     }
     out
@@ -164,6 +169,18 @@ fn operations(list: &[RequestOp], reading: Reading) -> Vec<u8> {
 
 /// A missing value, or one for another target, counts as 0 or as empty.
 fn compare_in_store(compare: &Compare) -> store::Compare<'_> {
+    let keys = keys(&compare.key, &compare.range_end);
+    let fixed = |holds| {
+        let relation = if holds { Relation::NotEqual } else { Relation::Equal };
+        store::Compare { keys, relation, target: Target::Version(u64::MAX) }
+    };
+    // In etcd, an unknown relation holds, except for the value of a missing key. An unknown target counts as equal.
+    match (CompareResult::try_from(compare.result), CompareTarget::try_from(compare.target)) {
+        (Err(_), Ok(CompareTarget::Value)) => return store::Compare { keys, ..store::Compare::present(b"") },
+        (Err(_), _) => return fixed(true),
+        (Ok(result), Err(_)) => return fixed(result == CompareResult::Equal),
+        (Ok(_), Ok(_)) => {}
+    }
     let number = match (compare.target(), &compare.target_union) {
         (CompareTarget::Version, Some(TargetUnion::Version(number)))
         | (CompareTarget::Create, Some(TargetUnion::CreateRevision(number)))
@@ -180,16 +197,17 @@ fn compare_in_store(compare: &Compare) -> store::Compare<'_> {
         (CompareTarget::Value, Some(TargetUnion::Value(value))) => Target::Value(value),
         (CompareTarget::Value, _) => Target::Value(b""),
     };
-    // The store has no negative numbers. A key's number is greater than each of them, which means here: not equal.
+    // The store has no negative versions and revisions. Those of a key are greater than each of them.
+    let is_below_all = number < 0 && compare.target() != CompareTarget::Lease;
     let relation = match compare.result() {
-        CompareResult::Less if number < 0 => Relation::Equal,
-        CompareResult::Greater if number < 0 => Relation::NotEqual,
+        CompareResult::Less if is_below_all => return fixed(false),
+        CompareResult::Greater if is_below_all => return fixed(true),
         CompareResult::Equal => Relation::Equal,
         CompareResult::NotEqual => Relation::NotEqual,
         CompareResult::Less => Relation::Less,
         CompareResult::Greater => Relation::Greater,
     };
-    store::Compare { keys: keys(&compare.key, &compare.range_end), relation, target }
+    store::Compare { keys, relation, target }
 }
 
 // ---- Responses.
