@@ -42,6 +42,8 @@ const PROGRESS_EVERY: Span = Span::secs(5);
 /// each time, up to [`RETRY_MAX`].
 const RETRY_AFTER: Span = Span::millis(100);
 const RETRY_MAX: Span = Span::secs(2);
+/// How many ended watches a stream remembers.
+const ENDED_MAX: usize = 1024;
 
 struct Opened {
     /// Its number at the member; `None` while it waits to be opened again.
@@ -69,6 +71,8 @@ struct Stream<'c> {
     call: &'c Call,
     watches: BTreeMap<i64, Opened>,
     tags: BTreeMap<u64, i64>,
+    /// Watches that this member has ended. As in etcd, their clients may still cancel them, and get an answer.
+    ended: BTreeSet<i64>,
     last: i64,
     /// The current revision, as read after this many messages had arrived.
     current: (u64, Revision),
@@ -86,6 +90,7 @@ pub async fn watch(call: &Call) -> Result<(), Error> {
         call,
         watches: BTreeMap::new(),
         tags: BTreeMap::new(),
+        ended: BTreeSet::new(),
         last: 0,
         current: (0, Revision(0)),
         handled: 0,
@@ -118,10 +123,14 @@ impl Stream<'_> {
     }
 
     async fn cancel(&mut self, id: i64) {
-        if self.forget(id) {
+        if self.forget(id) || self.ended.remove(&id) {
             self.call.send(&WatchResponse { watch_id: id, canceled: true, ..self.response() }).await;
             self.report_progress().await;
         }
+    }
+
+    fn is_taken(&self, id: i64) -> bool {
+        self.watches.contains_key(&id) || self.ended.contains(&id)
     }
 
     /// An empty response with the revision of this member.
@@ -132,22 +141,24 @@ impl Stream<'_> {
 
     async fn create(&mut self, create: WatchCreateRequest) {
         let id = match create.watch_id {
-            0 => (self.last..).find(|id| !self.watches.contains_key(id)).expect("there are enough numbers"),
+            0 => (self.last..).find(|id| !self.is_taken(*id)).expect("there are enough numbers"),
             id => id,
         };
         let key = if create.key.is_empty() { b"\0" } else { &create.key[..] };
         let keys = keys(key, &create.range_end);
-        if self.watches.contains_key(&id) || matches!(keys, Keys::Between(first, end) if first >= end) {
-            let why = if self.watches.contains_key(&id) {
-                "mvcc: duplicate watch ID provided on the WatchStream"
-            } else {
-                "mvcc: watcher range is empty"
-            };
-            let (watch_id, cancel_reason) = (NO_WATCH, why.to_owned());
+        let refusal = if create.start_revision < 0 {
+            Some(error::COMPACTED.text)
+        } else if matches!(keys, Keys::Between(first, end) if first >= end) {
+            Some("mvcc: watcher range is empty".into())
+        } else {
+            self.is_taken(id).then(|| "mvcc: duplicate watch ID provided on the WatchStream".into())
+        };
+        if let Some(why) = refusal {
+            let (watch_id, cancel_reason) = (NO_WATCH, why.into_owned());
             let refusal = WatchResponse { watch_id, created: true, canceled: true, cancel_reason, ..self.response() };
             return self.call.send(&refusal).await;
         }
-        let (start, header) = match Revision(create.start_revision.max(0).cast_unsigned()) {
+        let (start, header) = match Revision(create.start_revision.cast_unsigned()) {
             Revision(0) => {
                 let current = self.current_revision().await;
                 (current.next(), self.call.header(current))
@@ -267,9 +278,16 @@ impl Stream<'_> {
         let watch = self.watches.get_mut(&id).expect("its tag is known");
         watch.tag = None;
         watch.take_parts(self.call);
-        let compacted = match refusal {
-            Refusal::Compacted { oldest } => oldest.0.cast_signed(),
-            Refusal::Invalid(_) | Refusal::TooLarge { .. } | Refusal::Overloaded { .. } => 0,
+        let because = |cancel_reason| WatchResponse { cancel_reason, ..Default::default() };
+        let last = match refusal {
+            // Etcd names neither a reason nor the current revision.
+            Refusal::Compacted { oldest } => WatchResponse {
+                header: self.call.header(Revision(0)),
+                compact_revision: oldest.0.cast_signed(),
+                ..Default::default()
+            },
+            Refusal::Overloaded { .. } => because(error::TOO_MANY_REQUESTS.text.into_owned()),
+            Refusal::Invalid(_) | Refusal::TooLarge { .. } => because(refusal.to_string()),
             _ => {
                 watch.reopen_at = self.call.now() + watch.pause;
                 watch.pause = Span((2 * watch.pause.0).min(RETRY_MAX.0));
@@ -277,17 +295,16 @@ impl Stream<'_> {
                 return;
             }
         };
-        let cancel_reason = match refusal {
-            Refusal::Compacted { .. } => error::COMPACTED.text.into_owned(),
-            Refusal::Overloaded { .. } => error::TOO_MANY_REQUESTS.text.into_owned(),
-            _ => refusal.to_string(),
-        };
-        self.end(WatchResponse { watch_id: id, compact_revision: compacted, cancel_reason, ..self.response() }).await;
+        self.end(WatchResponse { watch_id: id, header: last.header.or(self.response().header), ..last }).await;
     }
 
     /// Ends a watch that its client has not canceled.
     async fn end(&mut self, last: WatchResponse) {
         self.forget(last.watch_id);
+        if self.ended.len() == ENDED_MAX {
+            self.ended.pop_first();
+        }
+        self.ended.insert(last.watch_id);
         self.call.send(&WatchResponse { canceled: true, ..last }).await;
         self.report_progress().await;
     }

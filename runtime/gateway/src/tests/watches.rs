@@ -163,8 +163,11 @@ fn a_watch_below_the_compaction_is_created_and_then_canceled() {
     let mut stream = open(&mut world);
     create(&mut stream, watch("a", 3));
     create(&mut stream, watch("a", 5));
-    let expected = ["0 created r5", "1 created r5", "0 canceled compacted 4 r5", "1 +a@5 r5"];
+    let expected = ["0 created r5", "1 created r5", "0 canceled compacted 4 r0", "1 +a@5 r5"];
     assert_eq!(told(&mut stream, &mut world), expected);
+    stream.send(&WatchRequest { request_union: Some(RequestUnion::CancelRequest(WatchCancelRequest { watch_id: 0 })) });
+    create(&mut stream, watch("a", -1));
+    assert_eq!(told(&mut stream, &mut world), ["0 canceled r5", "-1 created canceled r5"]);
 }
 
 #[test]
@@ -244,7 +247,7 @@ fn requested_progress_does_not_wait_for_a_watch_that_has_ended() {
     let mut stream = open(&mut world);
     create(&mut stream, watch("a", 3));
     ask_for_progress(&mut stream);
-    assert_eq!(told(&mut stream, &mut world), ["0 created r5", "0 canceled compacted 4 r5", "-1 r5"]);
+    assert_eq!(told(&mut stream, &mut world), ["0 created r5", "0 canceled compacted 4 r0", "-1 r5"]);
 }
 
 #[test]
