@@ -277,3 +277,32 @@ fn clients_with_a_certificate_use_tls() {
     // Commands of Ios come by another port.
     cluster.ios(&["health"]);
 }
+
+#[test]
+fn a_member_without_a_quorum_serves_snapshots_leases_and_watches() {
+    if !is_installed() {
+        return;
+    }
+    let mut cluster = Cluster::start(3, "");
+    // The leader does not know at once that it is alone.
+    let left = cluster.leader();
+    let lease = cluster.ios(&["lease", "grant", "600s"]);
+    cluster.ios(&["put", "a", "kept"]);
+    (0..3).filter(|id| *id != left).for_each(|id| cluster.kill(id));
+    let ask = |arguments: &[&str]| etcdctl(&cluster, &[left], arguments);
+    // This command has no timeout.
+    let mut list = Process(ask(&["lease", "list"]).spawn().unwrap());
+    eventually("the leases are listed", || list.0.try_wait().unwrap().is_some());
+    assert!(std::io::read_to_string(list.0.stdout.take().unwrap()).unwrap().contains(lease.trim()));
+    let file = cluster.root.path().join("saved");
+    assert_success(&ask(&["snapshot", "save", file.to_str().unwrap(), "--command-timeout=20s"]).output().unwrap());
+    assert!(fs::read(file).unwrap().windows(4).any(|part| part == b"kept"));
+    // The watch of `etcdctl` requires a leader.
+    let body = r#"{"create_request":{"key":"Yg=="}}{"create_request":{"key":"YQ==","start_revision":1}}"#;
+    let mut socket = connect(cluster.etcd_address(left));
+    write!(socket, "POST /v3/watch HTTP/1.1\r\nHost: h\r\nContent-Length: {}\r\n\r\n{body}", body.len()).unwrap();
+    let mut lines = BufReader::new(socket).lines().map(Result::unwrap).filter(|line| line.starts_with('{'));
+    for expected in ["\"created\":true", "\"created\":true", "a2VwdA=="] {
+        assert!(lines.next().unwrap().contains(expected), "{expected}");
+    }
+}

@@ -181,7 +181,7 @@ impl<S: Service> Node<S> {
     /// Handles a request about a watch. Returns the response, unless that follows at the end of the loop iteration.
     fn watch(&mut self, connection: ConnectionId, request: &ClientRequest) -> Option<ClientResponse> {
         let result = match *request {
-            ClientRequest::Watch { tag, from, credit, ref payload } => self.may_watch().and_then(|()| {
+            ClientRequest::Watch { tag, from, credit, ref payload } => self.may_watch(payload).and_then(|()| {
                 let service = self.machine.service();
                 self.watches.add(service, (connection, tag), payload, from, credit)
             }),
@@ -195,12 +195,13 @@ impl<S: Service> Node<S> {
         result.err().map(|refusal| ClientResponse::Refused { request: request.key(), refusal })
     }
 
-    /// A member without a leader accepts no watch, because it may be cut off from the others.
-    fn may_watch(&self) -> Result<(), Refusal> {
+    /// A member without a leader accepts only stale watches, because it may be cut off from the others.
+    fn may_watch(&self, watch: &[u8]) -> Result<(), Refusal> {
         if !self.speaks() || self.replica.has_lost_state() {
             return Err(Refusal::NotReady);
         }
-        self.replica.leader().map(|_| ()).ok_or(Refusal::NotLeader { leader: None })
+        let is_served = self.replica.leader().is_some() || self.machine.service().is_stale_watch(watch);
+        if is_served { Ok(()) } else { Err(Refusal::NotLeader { leader: None }) }
     }
 
     /// Sends events of watches.

@@ -215,6 +215,13 @@ impl Service for Application {
         }
     }
 
+    fn is_stale_watch(&self, watch: &[u8]) -> bool {
+        match self {
+            Application::Store(store) => store.is_stale_watch(watch),
+            Application::Dummy(dummy) => dummy.is_stale_watch(watch),
+        }
+    }
+
     fn watched_keys(&self, watch: &[u8]) -> Result<KeyRange, Objection> {
         match self {
             Application::Store(store) => store.watched_keys(watch),

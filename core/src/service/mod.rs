@@ -180,6 +180,11 @@ pub trait Service {
         Err(Objection::Invalid("this service has nothing to watch".to_string()))
     }
 
+    /// Whether a watch stays at a member that is cut off, because its client cannot go to another one.
+    fn is_stale_watch(&self, _watch: &[u8]) -> bool {
+        false
+    }
+
     /// Bytes of memory that the state needs, approximately. A service that does not count them returns 0.
     fn size(&self) -> u64 {
         0

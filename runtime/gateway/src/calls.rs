@@ -17,6 +17,7 @@ use ios_core::{
     ids::{NodeId, Revision},
     membership::Edit,
     message::{ClientRequest, ClientResponse, ReadMode, Refusal, RequestKey, Status},
+    service::store::{Transaction, codec::encode_list},
     time::{Span, Time},
 };
 use prost::Message;
@@ -24,7 +25,7 @@ use std::{
     cell::{Cell, RefCell},
     collections::{BTreeMap, BTreeSet, VecDeque},
     future::poll_fn,
-    pin::Pin,
+    pin::{Pin, pin},
     rc::Rc,
     task::{Context, Poll, Waker},
 };
@@ -477,6 +478,10 @@ impl Calls {
     }
 }
 
+fn empty_request() -> Bytes {
+    encode_list(&[Transaction::default().operation()]).into()
+}
+
 /// The handle by which a service talks to its client and to the cluster.
 #[derive(Clone)]
 pub(crate) struct Call {
@@ -636,16 +641,33 @@ impl Call {
         self.submit(ask, payload, true).await
     }
 
-    /// The current revision of the cluster.
-    pub async fn current_revision(&self) -> Result<Revision, Error> {
-        self.revision_by(Ask::Read(ReadMode::Leader)).await
+    /// Executes a request that changes nothing. As soon as this member has no leader, its own state answers instead.
+    pub async fn execute_or_read_locally(&self, ask: Ask, payload: Bytes) -> Result<(Revision, Bytes), Error> {
+        let (mut execution, mut check_at) = (pin!(self.execute(ask, payload.clone())), Time::ZERO);
+        let executed = poll_fn(|context| {
+            if self.member(|member| member.status.leader.is_none()) {
+                return Poll::Ready(None);
+            }
+            while self.is_due(check_at) {
+                check_at = self.now() + LEADER_CHECKED_EVERY;
+            }
+            execution.as_mut().poll(context).map(Some)
+        });
+        match executed.await {
+            Some(result) => result,
+            None => self.execute(Ask::Read(ReadMode::Stale), payload).await,
+        }
     }
 
-    /// The revision that a request finds which does nothing. As a write, it adds an entry to the log.
-    pub async fn revision_by(&self, ask: Ask) -> Result<Revision, Error> {
-        let nothing = ios_core::service::store::Transaction::default();
-        let payload = ios_core::service::store::codec::encode_list(&[nothing.operation()]);
-        Ok(self.execute(ask, payload.into()).await?.0)
+    /// The current revision of the cluster.
+    pub async fn current_revision(&self) -> Result<Revision, Error> {
+        Ok(self.execute(Ask::Read(ReadMode::Leader), empty_request()).await?.0)
+    }
+
+    /// The revision that a request finds which does nothing. As a write, it adds an entry to the log. Without a leader,
+    /// it is the revision of this member.
+    pub async fn latest_revision(&self, ask: Ask) -> Result<Revision, Error> {
+        Ok(self.execute_or_read_locally(ask, empty_request()).await?.0)
     }
 
     async fn submit(&self, ask: Ask, payload: Bytes, is_urgent: bool) -> Result<(Revision, Bytes), Error> {

@@ -186,7 +186,7 @@ impl Workload {
             _ => Keys::One(&first),
         };
         let (previous, no_puts, no_deletes) = (draw(1, 3) == 0, draw(9, 4) == 0, draw(9, 5) == 0);
-        Watch { keys, previous, no_puts, no_deletes }.to_bytes()
+        Watch { keys, previous, no_puts, no_deletes, stale: false }.to_bytes()
     }
 
     /// The pause of a client before its `number`-th generated operation.

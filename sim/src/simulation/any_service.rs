@@ -107,6 +107,10 @@ impl Service for AnyService {
         delegate!(self, service => service.is_urgent(request))
     }
 
+    fn is_stale_watch(&self, watch: &[u8]) -> bool {
+        delegate!(self, service => service.is_stale_watch(watch))
+    }
+
     fn watched_keys(&self, watch: &[u8]) -> Result<KeyRange, Objection> {
         delegate!(self, service => service.watched_keys(watch))
     }

@@ -14,7 +14,7 @@
 //!   in the index before the next read. If the history no longer has all changes to look up, all watches fall behind.
 //! - *Honest progress*: `next` is sent together with, or after, all events before it.
 //! - *Never silent*: a watch is refused if its events are compacted, or if its member has not followed the log for an
-//!   election timeout. Its client then continues at another member.
+//!   election timeout. Its client then continues at another member. A stale watch stays.
 
 mod index;
 
@@ -316,8 +316,9 @@ impl Watches {
         core::mem::replace(&mut self.applied, applied) < applied
     }
 
-    /// Ends all watches if this node has not followed the log for an election timeout: it has no leader, or cannot get
-    /// the batches that it lacks. Tells clients their progress if they could otherwise miss events after a reconnect.
+    /// Ends all but the stale watches if this node has not followed the log for an election timeout: it has no leader,
+    /// or cannot get the batches that it lacks. Tells clients their progress if they could otherwise miss events after
+    /// a reconnect.
     pub fn tend<S: Service>(
         &mut self,
         service: &S,
@@ -329,8 +330,10 @@ impl Watches {
         if follows || self.watches.is_empty() {
             self.lost_since = None;
         } else if now.since(*self.lost_since.get_or_insert(now)) >= election_timeout {
-            let ids: Vec<Id> = self.watches.keys().copied().collect();
+            let leaving = self.watches.iter().filter(|(_, watch)| !service.is_stale_watch(&watch.request));
+            let ids: Vec<Id> = leaving.map(|(id, _)| *id).collect();
             ids.into_iter().for_each(|id| self.refuse(id, Refusal::NotLeader { leader: None }, out));
+            self.lost_since = None;
         }
         if now >= self.progress_at && (self.seen, self.oldest) != self.progress_seen {
             (self.progress_at, self.progress_seen) = (now + PROGRESS_INTERVAL, (self.seen, self.oldest));

@@ -294,6 +294,10 @@ impl Service for Store {
         Ok(KeyRange { first: keys.first().to_vec(), end })
     }
 
+    fn is_stale_watch(&self, watch: &[u8]) -> bool {
+        Watch::from_bytes(watch).is_some_and(|watch| watch.stale)
+    }
+
     fn size(&self) -> u64 {
         self.bytes()
     }

@@ -1,7 +1,7 @@
 //! Watches: the changes of some keys, read from the history.
 //!
 //! ```text
-//! watch   keys  flags u8                                  1: with previous entries, 2: no writes, 4: no deletions
+//! watch   keys  flags u8                                  1: previous entries, 2: no writes, 4: no deletions, 8: stale
 //! events  event*                                          in the order of their revisions
 //! event   revision u64  entry  deleted u8  entry*         the second list holds the previous entry
 //! ```
@@ -40,12 +40,14 @@ pub struct Watch<'a> {
     pub no_puts: bool,
     /// Leave out deletions.
     pub no_deletes: bool,
+    /// Stay at a member that is cut off from the leader, and get the events that it has.
+    pub stale: bool,
 }
 
 impl<'a> Watch<'a> {
     /// All changes of these keys.
     pub const fn new(keys: Keys<'a>) -> Self {
-        Self { keys, previous: false, no_puts: false, no_deletes: false }
+        Self { keys, previous: false, no_puts: false, no_deletes: false, stale: false }
     }
 
     /// The request to send.
@@ -63,13 +65,21 @@ impl<'a> Watch<'a> {
 impl<'a> Item<'a> for Watch<'a> {
     fn encode(&self, out: &mut Vec<u8>) {
         self.keys.encode(out);
-        out.push(u8::from(self.previous) | u8::from(self.no_puts) << 1 | u8::from(self.no_deletes) << 2);
+        let [previous, no_puts, no_deletes, stale] =
+            [self.previous, self.no_puts, self.no_deletes, self.stale].map(u8::from);
+        out.push(previous | no_puts << 1 | no_deletes << 2 | stale << 3);
     }
 
     fn decode(from: &mut Cursor<'a>) -> Option<Self> {
         let keys = Keys::decode(from)?;
-        let flags = from.u8().filter(|flags| *flags < 8)?;
-        Some(Self { keys, previous: flags & 1 != 0, no_puts: flags & 2 != 0, no_deletes: flags & 4 != 0 })
+        let flags = from.u8().filter(|flags| *flags < 16)?;
+        Some(Self {
+            keys,
+            previous: flags & 1 != 0,
+            no_puts: flags & 2 != 0,
+            no_deletes: flags & 4 != 0,
+            stale: flags & 8 != 0,
+        })
     }
 }
 

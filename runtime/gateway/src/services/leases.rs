@@ -93,7 +93,7 @@ pub async fn list(call: &Call, _: LeaseLeasesRequest) -> Result<LeaseLeasesRespo
     let (mut leases, mut from) = (Vec::new(), LeaseId::NONE);
     loop {
         let payload = request(Operation::Leases { from });
-        let (revision, reply) = call.execute(Ask::Read(ReadMode::Leader), payload).await?;
+        let (revision, reply) = call.execute_or_read_locally(Ask::Read(ReadMode::Leader), payload).await?;
         call.collect(reply.len())?;
         let Outcome::Leases { leases: found, more } = outcome(&reply)? else { return Err(error::UNEXPECTED) };
         for lease in found.items() {

@@ -113,11 +113,15 @@ pub async fn hash_kv(call: &Call, of: HashKvRequest) -> Result<HashKvResponse, E
     })
 }
 
-/// Sends a backup: the snapshot of this member, with everything that was acknowledged before the call.
+/// Sends a backup: the snapshot of this member, with everything that was acknowledged before the call. Without a
+/// leader it has what this member has applied, which is how the data of a cluster without a quorum is saved.
 pub async fn snapshot(call: &Call) -> Result<(), Error> {
     call.message().await.ok_or(error::NO_MESSAGE)?;
     // A member has no snapshot before the first entry of the log.
-    let current = call.revision_by(Ask::Write).await?;
+    let current = call.latest_revision(Ask::Write).await?;
+    if call.member(|member| member.status.leader.is_none() && member.status.applied == Index(0)) {
+        return Err(error::NO_LEADER);
+    }
     let snapshot = durable_snapshot(call, current).await?;
     let (cluster, member, unix_ns) = call.member(|member| (member.status.cluster, member.status.node, member.unix_ns));
     let head = Head::new(cluster.ok_or(error::NO_LEADER)?, member, unix_ns, &snapshot);

@@ -2,7 +2,7 @@
 //!
 //! The requests of a stream are answered in their order. A watch without a start revision begins after the current
 //! revision, which is read linearizably. So the client sees every write that begins after the answer `created`, and
-//! none that ended before its request.
+//! none that ended before its request. A member without a leader serves watches from its own state, as in etcd.
 //!
 //! The member sends the events of each watch in order, and tells how far it has got. The client gets whole revisions.
 //! A notice of progress for a revision is sent only after every event up to it. If the member refuses a watch for the
@@ -22,8 +22,9 @@ use crate::{
 };
 use bytes::Bytes;
 use ios_core::{
+    client::Ask,
     ids::Revision,
-    message::Refusal,
+    message::{ReadMode, Refusal},
     service::store::{Event, Keys, List, Watch},
     time::{Span, Time},
 };
@@ -167,7 +168,7 @@ impl Stream<'_> {
         };
         let filters = |filter| create.filters.contains(&(filter as i32));
         let (no_puts, no_deletes) = (filters(FilterType::Noput), filters(FilterType::Nodelete));
-        let watch = Watch { keys, previous: create.prev_kv, no_puts, no_deletes };
+        let watch = Watch { keys, previous: create.prev_kv, no_puts, no_deletes, stale: true };
         if create.watch_id == 0 {
             self.last = id + 1;
         }
@@ -201,7 +202,7 @@ impl Stream<'_> {
             let received = self.call.received();
             // An error would end all watches of the stream, so the read is repeated.
             let revision = loop {
-                match self.call.current_revision().await {
+                match self.call.latest_revision(Ask::Read(ReadMode::Leader)).await {
                     Ok(revision) => break revision,
                     Err(_) => self.call.pause(RETRY_AFTER).await,
                 }
