@@ -176,8 +176,8 @@ fn what_cannot_be_imported_is_named() {
 }
 
 /// A member of etcd.
-struct Etcd {
-    address: String,
+pub struct Etcd {
+    pub address: String,
     url: String,
     /// The certificates for its clients, as options of `etcdctl` and of `ios import`.
     certificates: Vec<String>,
@@ -186,7 +186,7 @@ struct Etcd {
 
 impl Etcd {
     /// Returns `None` if etcd is not installed. `.ci/run` installs it.
-    fn start(address: Ipv4Addr, directory: &Path) -> Option<Self> {
+    pub fn start(address: Ipv4Addr, directory: &Path) -> Option<Self> {
         Self::serve(address, "http", directory, Vec::new())
     }
 

@@ -16,6 +16,7 @@ mod lost_disks;
 mod automatic_replacement;
 mod deploy;
 mod dev;
+mod differential;
 mod unwritable_disks;
 mod doctor;
 mod addresses;

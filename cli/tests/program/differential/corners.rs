@@ -1,0 +1,169 @@
+//! What random requests do not reach: a new store, limits plus and minus one, time, and large revisions. Each listed
+//! difference occurs here, whatever the seed is.
+
+use super::{
+    Comparison, GRANT, PUT, RANGE, TXN, all_keys,
+    generator::operation,
+    watches::{PROGRESS, Stream},
+};
+use crate::fixture::eventually;
+use bytes::Bytes;
+use ios_gateway::messages::etcdserverpb::{
+    CompactionRequest, CompactionResponse, Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseGrantResponse,
+    LeaseRevokeRequest, LeaseRevokeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp,
+    TxnRequest, TxnResponse, WatchCreateRequest, request_op::Request,
+};
+use prost::Message;
+use std::mem;
+
+const KEY_MAX: usize = 4 << 10;
+const VALUE_MAX: usize = 3 << 19;
+const MESSAGE_MAX: usize = 2 << 20;
+
+fn put(key: &str, length: usize) -> PutRequest {
+    PutRequest { key: key.to_owned().into(), value: vec![b'v'; length].into(), ..Default::default() }
+}
+
+fn get(revision: i64) -> RequestOp {
+    operation(Request::RequestRange(RangeRequest { key: "a".into(), revision, ..Default::default() }))
+}
+
+fn then(success: Vec<RequestOp>) -> TxnRequest {
+    TxnRequest { success, ..Default::default() }
+}
+
+fn nested(success: Vec<RequestOp>) -> RequestOp {
+    operation(Request::RequestTxn(then(success)))
+}
+
+fn watch_all(start_revision: i64) -> WatchCreateRequest {
+    WatchCreateRequest { range_end: "\0".into(), start_revision, prev_kv: true, ..Default::default() }
+}
+
+impl Comparison {
+    /// Opens streams whose keys nobody writes, for [`Comparison::end_idle_streams`].
+    pub fn begin_idle_streams(&mut self) -> [Stream; 2] {
+        self.streams.iter_mut().for_each(|stream| stream.send(&PROGRESS));
+        for progress_notify in [false, true] {
+            self.create_watch(&WatchCreateRequest { key: "idle".into(), progress_notify, ..Default::default() });
+        }
+        self.watches.clear();
+        let idle = mem::replace(&mut self.streams, self.servers.each_mut().map(Stream::open));
+        self.create_watch(&watch_all(0));
+        idle
+    }
+
+    pub fn end_idle_streams(&mut self, idle: [Stream; 2]) {
+        self.streams = idle;
+        self.streams[0].wait(&mut self.servers[0], "a notice of progress", |stream| stream.notices > 0);
+        self.set("idle", "", 0);
+        for (stream, server) in self.streams.iter_mut().zip(&mut self.servers) {
+            stream.wait(server, "the events of idle watches", |stream| stream.has_events(2));
+        }
+        self.compare_events();
+        if self.streams[1].notices < self.streams[0].notices {
+            self.differs("periodic progress");
+        }
+        if self.streams[1].progress < self.streams[0].progress {
+            self.differs("requested progress");
+        }
+    }
+
+    pub fn before_the_first_compaction(&mut self) {
+        [-2, -1, 1, 2].into_iter().for_each(|revision| self.transaction(&then(vec![get(revision)])));
+        [-1, 0].into_iter().for_each(|revision| self.compact(revision));
+        let again = self.call::<CompactionResponse>("KV/Compact", &CompactionRequest::default());
+        if again[0].is_ok() != again[1].is_ok() {
+            self.differs("compaction at 0");
+        }
+        self.set("barrier", "", 0);
+        self.barrier();
+        self.compact(self.generator.revision);
+        self.create_watch(&watch_all(self.generator.revision));
+        self.barrier();
+    }
+
+    pub fn errors_and_ties(&mut self) {
+        self.put(&PutRequest { ignore_value: true, lease: 99, ..put("missing", 0) });
+        (0..40).for_each(|number| self.set(&format!("tie/{number}"), &format!("{}", number * 7 % 3), 0));
+        self.range(&RangeRequest { sort_order: 2, sort_target: 4, ..all_keys() });
+        self.delete(&DeleteRangeRequest { key: "tie/".into(), range_end: "tie0".into(), prev_kv: true });
+    }
+
+    pub fn times_of_leases(&mut self) {
+        let century = 100 * 365 * 24 * 3600;
+        for ttl in [i64::MIN, -1, 0, 1, 2, century, century + 1, 9_000_000_000, 9_000_000_001, i64::MAX] {
+            let request = LeaseGrantRequest { ttl, id: 0 };
+            let mut granted = self.call::<LeaseGrantResponse>(GRANT, &request);
+            for (granted, server) in granted.iter().flatten().zip(&mut self.servers) {
+                // A short lease may be over already.
+                let _ =
+                    server.call::<LeaseRevokeResponse>("Lease/LeaseRevoke", &[LeaseRevokeRequest { id: granted.id }]);
+            }
+            if let [Ok(ios), Ok(etcd)] = &mut granted {
+                if ios.id > 0 && mem::replace(&mut ios.id, etcd.id) != etcd.id {
+                    self.differs("chosen lease ids");
+                }
+                if (ios.ttl, etcd.ttl) == (1, 2) || (ios.ttl == century && etcd.ttl > century) {
+                    self.differs(if ttl < 2 { "shortest lease" } else { "longest lease" });
+                    ios.ttl = etcd.ttl;
+                }
+            }
+            self.same(&request, &granted[0], &granted[1]);
+        }
+        self.equal::<LeaseGrantResponse>(GRANT, &LeaseGrantRequest { ttl: 5000, id: 10 });
+        self.equal::<LeaseGrantResponse>(GRANT, &LeaseGrantRequest { ttl: 4000, id: 11 });
+        self.leases();
+        self.equal::<LeaseGrantResponse>(GRANT, &LeaseGrantRequest { ttl: 4, id: 12 });
+        let attach = |key| operation(Request::RequestPut(PutRequest { lease: 12, ..put(key, 1) }));
+        self.transaction(&then(vec![attach("short/2"), attach("short/1")]));
+        let short = [RangeRequest { key: "short/1".into(), ..Default::default() }];
+        for server in &mut self.servers {
+            eventually("the lease ends", || server.call::<RangeResponse>(RANGE, &short).unwrap()[0].count == 0);
+        }
+        self.barrier();
+    }
+
+    /// Sends a transaction that only one server accepts. It changes nothing.
+    fn beyond_limit(&mut self, name: &'static str, transaction: &TxnRequest) {
+        let results = self.call::<TxnResponse>(TXN, transaction);
+        let codes = results.map(|result| result.err().map(|error| error.code));
+        assert!(matches!(codes, [None, Some(3)] | [Some(3), None]), "{name}: {codes:?}");
+        self.differs(name);
+    }
+
+    pub fn limits(&mut self) {
+        let unused = |put| TxnRequest { failure: vec![operation(Request::RequestPut(put))], ..Default::default() };
+        [KEY_MAX - 1, KEY_MAX].into_iter().for_each(|length| self.put(&put(&"k".repeat(length), 1)));
+        self.beyond_limit("size of a key", &unused(put(&"k".repeat(KEY_MAX + 1), 1)));
+        self.put(&put("long", VALUE_MAX - 100));
+        self.beyond_limit("size of a request", &unused(put("long", VALUE_MAX)));
+        let overhead = put("long", VALUE_MAX).encoded_len() - VALUE_MAX;
+        for length in [VALUE_MAX + 1, MESSAGE_MAX - overhead, MESSAGE_MAX - overhead + 1] {
+            self.equal::<PutResponse>(PUT, &put("long", length));
+        }
+        for count in [126, 127, 128, 129] {
+            let compare = vec![Compare { key: "a".into(), ..Default::default() }; count];
+            self.transaction(&TxnRequest { compare, ..Default::default() });
+            self.transaction(&TxnRequest { failure: vec![get(0); count], ..Default::default() });
+            self.transaction(&then(vec![get(0); count]));
+            self.transaction(&then(vec![nested(vec![get(0); count])]));
+        }
+        let deep = |depth| then((1..depth).fold(vec![get(0)], |inner, _| vec![nested(inner)]));
+        [15, 16].into_iter().for_each(|depth| self.transaction(&deep(depth)));
+        self.beyond_limit("size of a transaction", &deep(17));
+        let wide = |last| then([vec![nested(vec![get(0); 100]); 10], vec![get(0); last]].concat());
+        [12, 13].into_iter().for_each(|last| self.transaction(&wide(last)));
+        self.beyond_limit("size of a transaction", &wide(14));
+    }
+
+    /// The previous entries of one revision take several times what the store puts into one reply.
+    pub fn large_revision(&mut self) {
+        self.barrier();
+        self.watches.clone().into_iter().filter(|id| *id != 0).for_each(|id| self.cancel_watch(id));
+        (0..12).for_each(|number| self.put(&PutRequest { lease: 10, ..put(&format!("large/{number}"), 600_000) }));
+        self.create_watch(&WatchCreateRequest { fragment: true, key: Bytes::from("large/"), ..watch_all(0) });
+        self.equal::<LeaseRevokeResponse>("Lease/LeaseRevoke", &LeaseRevokeRequest { id: 10 });
+        self.barrier();
+    }
+}

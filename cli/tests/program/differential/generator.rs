@@ -1,0 +1,196 @@
+//! Random requests. Keys, values and leases are few, so that requests meet each other, and corner values are frequent.
+
+use bytes::Bytes;
+use ios_gateway::messages::etcdserverpb::{
+    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest,
+    compare::TargetUnion, request_op::Request,
+};
+use rand::{Rng, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+
+const KEYS: [&[u8]; 18] = [
+    b"\0",
+    b"\0\0",
+    b"a",
+    b"a\0",
+    b"a/",
+    b"a/1",
+    b"a/2",
+    b"a/3",
+    b"a0",
+    b"b",
+    b"b/1",
+    b"b/2",
+    b"c",
+    b"d",
+    b"e",
+    b"a key that is longer than thirty-two bytes",
+    b"\xff",
+    b"\xff\xff",
+];
+const VALUES: [&[u8]; 6] = [b"", b"\0", b"1", b"10", b"2", b"\xff"];
+const LEASES: [i64; 6] = [1, 2, 3, -1, i64::MIN, i64::MAX];
+const CORNERS: [i64; 8] = [-1, -2, i64::MIN, i64::MAX, i64::MAX - 1, (1 << 32) - 1, 1 << 32, (1 << 32) + 1];
+
+pub struct Generator {
+    random: ChaCha8Rng,
+    /// The current revision of both servers, and that of their last compaction.
+    pub revision: i64,
+    pub compacted: i64,
+}
+
+pub fn operation(request: Request) -> RequestOp {
+    RequestOp { request: Some(request) }
+}
+
+impl Generator {
+    pub fn new(seed: u64) -> Self {
+        Self { random: ChaCha8Rng::seed_from_u64(seed), revision: 1, compacted: 0 }
+    }
+
+    pub fn below(&mut self, bound: i64) -> i64 {
+        self.random.random_range(0..bound)
+    }
+
+    pub fn one_in(&mut self, count: i64) -> bool {
+        self.below(count) == 0
+    }
+
+    pub fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+        choices[self.random.random_range(0..choices.len())]
+    }
+
+    /// What `draw` returns once in `count` times, and otherwise the default.
+    fn sometimes<T: Default>(&mut self, count: i64, draw: impl FnOnce(&mut Self) -> T) -> T {
+        if self.one_in(count) { draw(self) } else { T::default() }
+    }
+
+    /// One of `count` values of an enum, or seldom an unknown one.
+    fn variant(&mut self, count: i64) -> i32 {
+        if self.one_in(25) { self.pick(&[count as i32, -1, i32::MAX]) } else { self.below(count) as i32 }
+    }
+
+    fn key(&mut self) -> Bytes {
+        if self.one_in(150) { Bytes::new() } else { self.pick(&KEYS).into() }
+    }
+
+    fn range_end(&mut self) -> Bytes {
+        match self.below(4) {
+            0 => Bytes::new(),
+            1 => Bytes::from_static(b"\0"),
+            _ => self.key(),
+        }
+    }
+
+    pub fn lease(&mut self) -> i64 {
+        self.pick(&LEASES)
+    }
+
+    /// A revision at one of the two ends of the history, within it, or far off.
+    pub fn revision(&mut self) -> i64 {
+        match self.below(10) {
+            0 => self.pick(&CORNERS),
+            1 | 2 => self.compacted - 1 + self.below(3),
+            3 | 4 => self.revision - 1 + self.below(4),
+            _ => self.revision - self.below((self.revision - self.compacted).clamp(1, 40)),
+        }
+    }
+
+    pub fn put(&mut self) -> PutRequest {
+        let (ignore_value, ignore_lease) = (self.one_in(10), self.one_in(10));
+        PutRequest {
+            key: self.key(),
+            value: self.sometimes(if ignore_value { 10 } else { 1 }, |this| this.pick(&VALUES).into()),
+            lease: self.sometimes(if ignore_lease { 20 } else { 4 }, Self::lease),
+            prev_kv: self.one_in(2),
+            ignore_value,
+            ignore_lease,
+        }
+    }
+
+    pub fn range(&mut self) -> RangeRequest {
+        RangeRequest {
+            key: self.key(),
+            range_end: self.range_end(),
+            limit: self.sometimes(2, |this| if this.one_in(8) { this.pick(&CORNERS) } else { this.below(8) }),
+            revision: self.sometimes(4, Self::revision),
+            sort_order: self.sometimes(2, |this| this.variant(3)),
+            // An unknown target crashes etcd.
+            sort_target: self.sometimes(2, |this| this.below(5) as i32),
+            serializable: self.one_in(4),
+            keys_only: self.one_in(4),
+            count_only: self.one_in(8),
+            min_mod_revision: self.sometimes(10, Self::revision),
+            max_mod_revision: self.sometimes(10, Self::revision),
+            min_create_revision: self.sometimes(10, Self::revision),
+            max_create_revision: self.sometimes(10, Self::revision),
+        }
+    }
+
+    pub fn delete(&mut self) -> DeleteRangeRequest {
+        DeleteRangeRequest { key: self.key(), range_end: self.sometimes(3, Self::range_end), prev_kv: self.one_in(2) }
+    }
+
+    fn compare(&mut self) -> Compare {
+        let target = self.variant(5);
+        let given = if self.one_in(10) { self.below(6) as i32 } else { target };
+        let target_union = match given {
+            0 => Some(TargetUnion::Version(if self.one_in(8) { self.pick(&CORNERS) } else { self.below(4) })),
+            1 => Some(TargetUnion::CreateRevision(self.sometimes(2, Self::revision))),
+            2 => Some(TargetUnion::ModRevision(self.sometimes(2, Self::revision))),
+            3 => Some(TargetUnion::Value(self.pick(&VALUES).into())),
+            4 => Some(TargetUnion::Lease(self.sometimes(2, Self::lease))),
+            _ => None,
+        };
+        let range_end = self.sometimes(3, Self::range_end);
+        Compare { result: self.variant(4), target, key: self.key(), range_end, target_union }
+    }
+
+    pub fn transaction(&mut self) -> TxnRequest {
+        let only_reads = self.one_in(6);
+        self.nested(2, only_reads, &mut false)
+    }
+
+    /// `has_deleted` tells whether a deletion without an end came before. A put that keeps the value or the lease of a
+    /// key that was deleted so crashes etcd.
+    fn nested(&mut self, depth: u32, only_reads: bool, has_deleted: &mut bool) -> TxnRequest {
+        let compare = (0..self.below(3)).map(|_| self.compare()).collect();
+        let mut branch = |this: &mut Self| {
+            let length = this.below(5);
+            let mut request = || match this.below(12) {
+                0 | 1 if depth > 0 => Some(Request::RequestTxn(this.nested(depth - 1, only_reads, has_deleted))),
+                2 if this.one_in(30) => None,
+                3..7 if !only_reads => {
+                    let put = this.put();
+                    let plain = PutRequest { ignore_value: false, ignore_lease: false, ..put.clone() };
+                    Some(Request::RequestPut(if *has_deleted { plain } else { put }))
+                }
+                7 | 8 if !only_reads => {
+                    let delete = this.delete();
+                    *has_deleted |= delete.range_end == b"\0"[..];
+                    Some(Request::RequestDeleteRange(delete))
+                }
+                _ => Some(Request::RequestRange(this.range())),
+            };
+            (0..length).map(|_| RequestOp { request: request() }).collect()
+        };
+        TxnRequest { compare, success: branch(self), failure: branch(self) }
+    }
+
+    pub fn watch(&mut self) -> WatchCreateRequest {
+        WatchCreateRequest {
+            key: if self.one_in(10) { Bytes::new() } else { self.key() },
+            range_end: self.range_end(),
+            start_revision: self.sometimes(2, Self::revision),
+            progress_notify: self.one_in(4),
+            filters: (0..self.pick(&[0, 0, 1, 2])).map(|_| self.variant(2)).collect(),
+            prev_kv: self.one_in(2),
+            watch_id: self.sometimes(3, Self::watch_id),
+            fragment: self.one_in(4),
+        }
+    }
+
+    pub fn watch_id(&mut self) -> i64 {
+        self.pick(&[1, 2, 7, 50, -2, i64::MIN, i64::MAX])
+    }
+}

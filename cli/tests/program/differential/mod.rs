@@ -1,0 +1,379 @@
+//! The differential test: the same requests go to Ios and to a real etcd. All answers, all events and the stored state
+//! are equal, except for the differences that `docs/etcd.md` lists. Each of those must occur.
+//!
+//! `IOS_DIFFERENTIAL_REQUESTS` is the number of random requests, and `IOS_DIFFERENTIAL_SEED` chooses them. Without the
+//! etcd of `.ci/get-etcd` in `PATH` the test is skipped, unless `IOS_ETCD_REQUIRED` is set, as in the gate.
+
+mod corners;
+mod generator;
+mod server;
+mod watches;
+
+use crate::{
+    etcd_import::Etcd,
+    fixture::{Cluster, is_required, own_address},
+};
+use generator::Generator;
+use ios_gateway::{
+    client::CallError,
+    messages::{
+        etcdserverpb::{
+            CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, LeaseGrantRequest,
+            LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseLeasesResponse,
+            LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, PutRequest,
+            PutResponse, RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse,
+            range_request::SortTarget, request_op::Request, response_op::Response,
+        },
+        mvccpb::KeyValue,
+    },
+};
+use prost::Message;
+use server::Server;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Debug,
+    process::Command,
+};
+use watches::Stream;
+
+const PAGE: &str = include_str!("../../../../docs/etcd.md");
+const RANGE: &str = "KV/Range";
+const PUT: &str = "KV/Put";
+const TXN: &str = "KV/Txn";
+const GRANT: &str = "Lease/LeaseGrant";
+
+/// Both arrays have Ios first, and etcd second.
+struct Comparison {
+    servers: [Server; 2],
+    streams: [Stream; 2],
+    generator: Generator,
+    /// The open watches. Watch 0 stays, and sees every change.
+    watches: BTreeSet<i64>,
+    /// The highest start revision of a watch so far.
+    latest_start: i64,
+    /// How often each listed difference has occurred.
+    differences: BTreeMap<&'static str, usize>,
+    calls: usize,
+    refused: usize,
+    events: usize,
+}
+
+trait HasHeader: Message + Default + PartialEq + Debug {
+    fn header(&mut self) -> &mut Option<ResponseHeader>;
+}
+
+macro_rules! have_headers {
+    ($($response:ty),*) => {
+        $(impl HasHeader for $response {
+            fn header(&mut self) -> &mut Option<ResponseHeader> {
+                &mut self.header
+            }
+        })*
+    };
+}
+
+have_headers!(RangeResponse, PutResponse, DeleteRangeResponse, TxnResponse, CompactionResponse, LeaseGrantResponse);
+have_headers!(LeaseRevokeResponse, LeaseKeepAliveResponse, LeaseTimeToLiveResponse, LeaseLeasesResponse);
+
+/// Keeps of cluster, member and term only whether they are set.
+fn without_identity(header: &mut Option<ResponseHeader>) {
+    if let Some(ResponseHeader { cluster_id, member_id, raft_term, .. }) = header {
+        [cluster_id, member_id, raft_term].into_iter().for_each(|number| *number = (*number).min(1));
+    }
+}
+
+fn all_keys() -> RangeRequest {
+    RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() }
+}
+
+impl Comparison {
+    fn differs(&mut self, name: &'static str) {
+        *self.differences.entry(name).or_default() += 1;
+    }
+
+    #[track_caller]
+    fn same<T: PartialEq + Debug>(&self, request: &impl Debug, ios: &T, etcd: &T) {
+        let short = |value: &dyn Debug| format!("{value:?}").chars().take(8000).collect::<String>();
+        let (calls, Generator { revision, compacted, .. }) = (self.calls, &self.generator);
+        assert!(
+            ios == etcd,
+            "call {calls}, revision {revision}, compacted at {compacted}\nrequest: {}\nIos:  {}\netcd: {}",
+            short(request),
+            short(ios),
+            short(etcd)
+        );
+    }
+
+    /// The responses of both servers to a stream of requests.
+    fn call_with_many<R: HasHeader>(
+        &mut self,
+        method: &str,
+        requests: &[impl Message],
+    ) -> [Result<Vec<R>, CallError>; 2] {
+        let mut results = self.servers.each_mut().map(|server| server.call::<R>(method, requests));
+        for response in results.iter_mut().flatten().flatten() {
+            without_identity(response.header());
+            self.generator.revision = self.generator.revision.max(response.header().unwrap().revision);
+        }
+        self.calls += 1;
+        self.refused += usize::from(results[1].is_err());
+        results
+    }
+
+    fn call<R: HasHeader>(&mut self, method: &str, request: &impl Message) -> [Result<R, CallError>; 2] {
+        let results = self.call_with_many(method, std::slice::from_ref(request));
+        results.map(|result| result.map(|mut responses| responses.pop().unwrap()))
+    }
+
+    /// Makes a call for which no difference is listed. Returns whether it has succeeded.
+    fn equal<R: HasHeader>(&mut self, method: &str, request: &(impl Message + Debug)) -> bool {
+        let [ios, etcd] = self.call::<R>(method, request);
+        self.same(request, &ios, &etcd);
+        etcd.is_ok()
+    }
+
+    // ---- Calls whose answers may differ in a listed way. That part of the answer of Ios is made equal.
+
+    fn set(&mut self, key: &str, value: &str, lease: i64) {
+        self.put(&PutRequest {
+            key: key.to_owned().into(),
+            value: value.to_owned().into(),
+            lease,
+            ..Default::default()
+        });
+    }
+
+    fn put(&mut self, put: &PutRequest) {
+        let mut results = self.call::<PutResponse>(PUT, put);
+        if let [Err(ios), Err(etcd)] = &mut results
+            && put.ignore_value
+            && ios.text.ends_with("key not found")
+            && etcd.text.ends_with("lease not found")
+        {
+            self.differs("one of several errors");
+            *ios = etcd.clone();
+        }
+        self.same(put, &results[0], &results[1]);
+    }
+
+    fn delete(&mut self, delete: &DeleteRangeRequest) {
+        self.equal::<DeleteRangeResponse>("KV/DeleteRange", delete);
+    }
+
+    fn range(&mut self, range: &RangeRequest) {
+        let mut results = self.call::<RangeResponse>(RANGE, range);
+        if let [Ok(ios), Ok(etcd)] = &mut results {
+            self.align_ties(range, ios, etcd);
+        }
+        self.same(range, &results[0], &results[1]);
+    }
+
+    /// Go's sort is stable for up to 12 items.
+    fn align_ties(&mut self, range: &RangeRequest, ios: &mut RangeResponse, etcd: &RangeResponse) {
+        let rank = |pair: &KeyValue| match range.sort_target() {
+            SortTarget::Key => (0, pair.key.clone()),
+            SortTarget::Value => (0, pair.value.clone()),
+            SortTarget::Version => (pair.version, Default::default()),
+            SortTarget::Create => (pair.create_revision, Default::default()),
+            SortTarget::Mod => (pair.mod_revision, Default::default()),
+        };
+        let is_tie =
+            |(ios, etcd): (&KeyValue, &KeyValue)| ios == etcd || ios.key != etcd.key && rank(ios) == rank(etcd);
+        let are_ties = ios.kvs.len() == etcd.kvs.len() && ios.kvs.iter().zip(&etcd.kvs).all(is_tie);
+        if etcd.count > 12 && ios.kvs != etcd.kvs && are_ties {
+            self.differs("order of ties");
+            ios.kvs = etcd.kvs.clone();
+        }
+    }
+
+    fn transaction(&mut self, transaction: &TxnRequest) {
+        let mut results = self.call::<TxnResponse>(TXN, transaction);
+        match &mut results {
+            [Ok(ios), Ok(etcd)] => self.align_branch(transaction, ios, etcd),
+            // Etcd checks all puts before all ranges.
+            [Err(ios), Err(etcd)] if ios.text.contains("required revision") && etcd.text.ends_with("not found") => {
+                self.differs("one of several errors");
+                *ios = etcd.clone();
+            }
+            _ => {}
+        }
+        self.same(transaction, &results[0], &results[1]);
+    }
+
+    fn align_branch(&mut self, transaction: &TxnRequest, ios: &mut TxnResponse, etcd: &TxnResponse) {
+        let branch = if etcd.succeeded { &transaction.success } else { &transaction.failure };
+        for ((operation, ios), etcd) in branch.iter().zip(&mut ios.responses).zip(&etcd.responses) {
+            match (operation.request.as_ref().unwrap(), ios.response.as_mut().unwrap(), etcd.response.as_ref().unwrap())
+            {
+                (Request::RequestRange(range), Response::ResponseRange(ios), Response::ResponseRange(etcd)) => {
+                    self.align_ties(range, ios, etcd);
+                }
+                (Request::RequestTxn(nested), Response::ResponseTxn(ios), Response::ResponseTxn(etcd)) => {
+                    self.align_branch(nested, ios, etcd);
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// No events may be on their way, because etcd would lose their previous entries.
+    fn compact(&mut self, revision: i64) {
+        let request = CompactionRequest { revision, physical: true };
+        if self.equal::<CompactionResponse>("KV/Compact", &request) {
+            self.generator.compacted = revision;
+        }
+    }
+
+    fn time_to_live(&mut self, request: &LeaseTimeToLiveRequest) {
+        let mut results = self.call::<LeaseTimeToLiveResponse>("Lease/LeaseTimeToLive", request);
+        if let [Ok(ios), Ok(etcd)] = &mut results {
+            if !etcd.keys.is_sorted() {
+                self.differs("order of leases and their keys");
+                etcd.keys.sort();
+            }
+            // The two servers are asked one after the other, on a machine that may be busy.
+            if ios.ttl > 0 && ios.ttl <= ios.granted_ttl && ios.ttl.abs_diff(etcd.ttl) <= 20 {
+                ios.ttl = etcd.ttl;
+            }
+        }
+        self.same(request, &results[0], &results[1]);
+    }
+
+    fn leases(&mut self) -> Vec<i64> {
+        let [ios, mut etcd] =
+            self.call::<LeaseLeasesResponse>("Lease/LeaseLeases", &LeaseLeasesRequest {}).map(Result::unwrap);
+        if ios != etcd {
+            self.differs("order of leases and their keys");
+            etcd.leases.sort_by_key(|lease| lease.id.cast_unsigned());
+        }
+        self.same(&"all leases", &ios, &etcd);
+        etcd.leases.iter().map(|lease| lease.id).collect()
+    }
+
+    /// Compares all events so far, all keys now and at the oldest revision, and all leases.
+    fn whole_state(&mut self) {
+        self.barrier();
+        self.range(&all_keys());
+        self.range(&RangeRequest { revision: self.generator.compacted, ..all_keys() });
+        self.leases().into_iter().for_each(|id| self.time_to_live(&LeaseTimeToLiveRequest { id, keys: true }));
+    }
+
+    fn random_request(&mut self) {
+        let random = &mut self.generator;
+        let (kind, id) = (random.below(100), if random.one_in(20) { 0 } else { random.lease() });
+        match kind {
+            0..27 => {
+                let put = random.put();
+                self.put(&put);
+            }
+            27..47 => {
+                let range = random.range();
+                self.range(&range);
+            }
+            47..51 => {
+                let delete = random.delete();
+                self.delete(&delete);
+            }
+            51..86 => {
+                let transaction = random.transaction();
+                self.transaction(&transaction);
+            }
+            86..89 => {
+                let request = LeaseGrantRequest { id: random.lease(), ttl: 100_000 * (1 + random.below(3)) };
+                self.equal::<LeaseGrantResponse>(GRANT, &request);
+            }
+            89 => _ = self.equal::<LeaseRevokeResponse>("Lease/LeaseRevoke", &LeaseRevokeRequest { id }),
+            90 | 91 => {
+                let keys = random.one_in(2);
+                self.time_to_live(&LeaseTimeToLiveRequest { id, keys });
+            }
+            92 => {
+                let requests = [id, random.lease(), random.lease()].map(|id| LeaseKeepAliveRequest { id });
+                let [ios, etcd] = self.call_with_many::<LeaseKeepAliveResponse>("Lease/LeaseKeepAlive", &requests);
+                self.same(&requests, &ios, &etcd);
+            }
+            93 => {
+                self.barrier();
+                let revision = self.generator.revision();
+                self.compact(revision);
+            }
+            _ => self.random_watch_request(),
+        }
+    }
+
+    fn random_watch_request(&mut self) {
+        let open: Vec<i64> = self.watches.iter().copied().filter(|id| *id != 0).collect();
+        if self.generator.below(12) >= open.len() as i64 {
+            let create = self.generator.watch();
+            return self.create_watch(&create);
+        }
+        let id = if self.generator.one_in(5) { self.generator.watch_id() } else { self.generator.pick(&open) };
+        self.barrier();
+        self.cancel_watch(id);
+    }
+}
+
+/// Whether `etcd` is the release that the list of differences is about.
+fn has_etcd() -> bool {
+    let version = Command::new("etcd").arg("--version").output().map(|output| output.stdout).unwrap_or_default();
+    let version = String::from_utf8_lossy(&version);
+    let patch = version.lines().next().and_then(|line| line.strip_prefix("etcd Version: 3.5.")?.parse::<u32>().ok());
+    let is_there = patch.is_some_and(|patch| patch >= 30);
+    let advice = "this needs etcd 3.5.30: PATH=$(.ci/get-etcd target/etcd-3.5):$PATH";
+    assert!(is_there || !is_required("IOS_ETCD_REQUIRED"), "{advice}");
+    if !is_there {
+        eprintln!("skipped: {advice}");
+    }
+    is_there
+}
+
+fn setting(name: &str, default: u64) -> u64 {
+    std::env::var(name).map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name} must be a number")))
+}
+
+/// The first column of the table of differences.
+fn listed() -> BTreeSet<&'static str> {
+    let (_, section) = PAGE.split_once("## Differences in single answers").expect("the page has the list");
+    let rows = section.lines().skip_while(|line| !line.starts_with('|')).take_while(|line| line.starts_with('|'));
+    rows.skip(2).map(|row| row.split('|').nth(1).unwrap().trim()).collect()
+}
+
+#[test]
+fn ios_and_etcd_differ_only_in_the_listed_ways() {
+    if !has_etcd() {
+        return;
+    }
+    let (requests, seed) = (setting("IOS_DIFFERENTIAL_REQUESTS", 2000), setting("IOS_DIFFERENTIAL_SEED", 1));
+    let cluster = Cluster::start(1, "");
+    let etcd = Etcd::start(own_address(), cluster.root.path()).expect("it is installed");
+    cluster.leader();
+    let mut servers = [cluster.etcd_address(0), etcd.address.parse().unwrap()].map(Server::connect);
+    let mut comparison = Comparison {
+        streams: servers.each_mut().map(Stream::open),
+        servers,
+        generator: Generator::new(seed),
+        watches: BTreeSet::new(),
+        latest_start: 0,
+        differences: BTreeMap::new(),
+        calls: 0,
+        refused: 0,
+        events: 0,
+    };
+    let idle = comparison.begin_idle_streams();
+    comparison.before_the_first_compaction();
+    comparison.errors_and_ties();
+    comparison.times_of_leases();
+    for number in 1..=requests {
+        comparison.random_request();
+        if number % 100 == 0 {
+            comparison.whole_state();
+        }
+    }
+    comparison.limits();
+    comparison.large_revision();
+    comparison.whole_state();
+    comparison.end_idle_streams(idle);
+    let Comparison { calls, refused, events, differences, .. } = comparison;
+    println!("seed {seed}: {calls} calls, {refused} of them refused, {events} events; differences: {differences:#?}");
+    assert_eq!(differences.into_keys().collect::<BTreeSet<_>>(), listed(), "those that occur, and those on the page");
+}

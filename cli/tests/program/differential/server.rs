@@ -1,0 +1,69 @@
+//! A blocking gRPC client of one server, which is Ios or etcd.
+
+use crate::fixture::{TIMEOUT, connect};
+use ios_gateway::client::{Call, CallError, Client};
+use prost::Message;
+use std::{
+    io::{ErrorKind, Read, Write},
+    net::{SocketAddr, TcpStream},
+    task::Poll,
+    time::{Duration, Instant},
+};
+
+pub struct Server {
+    socket: TcpStream,
+    client: Client,
+    buffer: Vec<u8>,
+}
+
+impl Server {
+    pub fn connect(address: SocketAddr) -> Self {
+        let socket = connect(address);
+        socket.set_nodelay(true).unwrap();
+        socket.set_read_timeout(Some(Duration::from_millis(10))).unwrap();
+        Self { socket, client: Client::new(&format!("http://{address}")), buffer: vec![0; 1 << 16] }
+    }
+
+    pub fn open(&mut self, method: &str) -> Call {
+        loop {
+            match self.client.open(&format!("/etcdserverpb.{method}"), &[]).unwrap() {
+                Some(call) => return call,
+                None => self.exchange(),
+            }
+        }
+    }
+
+    /// Sends all requests of a call, and returns all its responses.
+    pub fn call<R: Message + Default>(&mut self, method: &str, requests: &[impl Message]) -> Result<Vec<R>, CallError> {
+        let mut call = self.open(method);
+        requests.iter().for_each(|request| call.send(request));
+        call.close();
+        let (mut responses, begun) = (Vec::new(), Instant::now());
+        loop {
+            match call.poll_next()? {
+                Poll::Ready(Some(response)) => responses.push(response),
+                Poll::Ready(None) => return Ok(responses),
+                Poll::Pending => self.exchange(),
+            }
+            assert!(begun.elapsed() < TIMEOUT, "no answer to {method}");
+        }
+    }
+
+    /// Sends what is waiting, and receives what comes within a moment.
+    pub fn exchange(&mut self) {
+        loop {
+            self.client.advance().unwrap();
+            let output = self.client.take_output();
+            if output.is_empty() {
+                break;
+            }
+            self.socket.write_all(&output).unwrap();
+        }
+        match self.socket.read(&mut self.buffer) {
+            Ok(0) => panic!("the server has closed the connection"),
+            Ok(length) => self.client.receive(&self.buffer[..length]),
+            Err(error) => assert!(matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted), "{error}"),
+        }
+        self.client.advance().unwrap();
+    }
+}

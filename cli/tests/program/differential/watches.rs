@@ -1,0 +1,181 @@
+//! A stream of watches at each server. Events come at any time, so they are collected and compared at barriers.
+
+use super::{Comparison, server::Server, without_identity};
+use crate::fixture::TIMEOUT;
+use ios_gateway::{
+    client::Call,
+    messages::{
+        etcdserverpb::{
+            WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
+            watch_request::RequestUnion,
+        },
+        mvccpb::Event,
+    },
+};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    mem,
+    task::Poll,
+    time::{Duration, Instant},
+};
+
+pub const PROGRESS: RequestUnion = RequestUnion::ProgressRequest(WatchProgressRequest {});
+
+pub struct Stream {
+    call: Call,
+    /// Responses that create or cancel a watch.
+    controls: VecDeque<WatchResponse>,
+    /// The events of each watch since the last barrier, and the number of their responses.
+    events: BTreeMap<i64, (Vec<Event>, usize)>,
+    /// The revision up to which each open watch has promised that no more events come.
+    reached: BTreeMap<i64, i64>,
+    /// The revision of the last answer to a request for progress.
+    pub progress: i64,
+    /// Number of notices of progress for single watches.
+    pub notices: usize,
+}
+
+fn revision_of(event: &Event) -> i64 {
+    event.kv.as_ref().unwrap().mod_revision
+}
+
+impl Stream {
+    pub fn open(server: &mut Server) -> Self {
+        let (call, controls) = (server.open("Watch/Watch"), VecDeque::new());
+        Self { call, controls, events: BTreeMap::new(), reached: BTreeMap::new(), progress: 0, notices: 0 }
+    }
+
+    pub fn send(&mut self, request: &RequestUnion) {
+        self.call.send(&WatchRequest { request_union: Some(request.clone()) });
+    }
+
+    /// Takes responses until `is_done` holds.
+    pub fn wait(&mut self, server: &mut Server, what: &str, mut is_done: impl FnMut(&mut Self) -> bool) {
+        let begun = Instant::now();
+        loop {
+            while let Poll::Ready(response) = self.call.poll_next() {
+                self.take(response.unwrap().expect("the stream does not end"));
+            }
+            if is_done(self) {
+                return;
+            }
+            assert!(begun.elapsed() < 3 * TIMEOUT, "waiting for {what}");
+            server.exchange();
+        }
+    }
+
+    fn take(&mut self, mut response: WatchResponse) {
+        let (id, revision) = (response.watch_id, response.header.unwrap().revision);
+        if response.created || response.canceled {
+            self.reached.remove(&id);
+            without_identity(&mut response.header);
+            return self.controls.push_back(response);
+        }
+        if id == -1 {
+            self.progress = revision;
+            return self.reached.values_mut().for_each(|reached| *reached = revision.max(*reached));
+        }
+        let reached = self.reached.entry(id).or_default();
+        let is_new = |event: &Event| *reached < revision_of(event) && revision_of(event) <= revision;
+        assert!(response.events.iter().all(is_new), "watch {id} had reached {reached}, and gets {response:?}");
+        let Some(last) = response.events.last() else {
+            self.notices += 1;
+            return *reached = revision;
+        };
+        if !response.fragment {
+            *reached = revision_of(last);
+        }
+        let (events, responses) = self.events.entry(id).or_default();
+        events.extend(response.events);
+        *responses += 1;
+    }
+
+    pub fn has_events(&self, watches: usize) -> bool {
+        self.events.len() == watches
+    }
+}
+
+impl Comparison {
+    /// Compares the next response that creates or cancels a watch.
+    fn control(&mut self, request: &RequestUnion) -> WatchResponse {
+        let [ios, etcd] = [0, 1].map(|side| {
+            let what = format!("the answer of server {side} to {request:?}");
+            self.streams[side].wait(&mut self.servers[side], &what, |stream| !stream.controls.is_empty());
+            self.streams[side].controls.pop_front().unwrap()
+        });
+        self.same(request, &ios, &etcd);
+        etcd
+    }
+
+    pub fn create_watch(&mut self, create: &WatchCreateRequest) {
+        let (request, start) = (RequestUnion::CreateRequest(create.clone()), create.start_revision);
+        self.streams.iter_mut().for_each(|stream| stream.send(&request));
+        let created = self.control(&request);
+        if created.canceled {
+            return;
+        }
+        self.watches.insert(created.watch_id);
+        // Etcd reports no progress while a stream has a watch that is compacted or waits for its first revision.
+        let is_compacted = (1..self.generator.compacted).contains(&start);
+        if is_compacted {
+            assert_eq!(self.control(&request).compact_revision, self.generator.compacted);
+        }
+        if is_compacted || start > self.generator.revision + 10 {
+            return self.cancel_watch(created.watch_id);
+        }
+        self.latest_start = self.latest_start.max(start);
+    }
+
+    /// The watch must have no events on their way. An unknown id gets no answer, which the next barrier checks.
+    pub fn cancel_watch(&mut self, watch_id: i64) {
+        let request = RequestUnion::CancelRequest(WatchCancelRequest { watch_id });
+        self.streams.iter_mut().for_each(|stream| stream.send(&request));
+        if self.watches.remove(&watch_id) {
+            self.control(&request);
+        }
+    }
+
+    /// Waits until all watches have all events, and compares those.
+    pub fn barrier(&mut self) {
+        // A new revision tells the progress that is awaited from older answers.
+        self.set("barrier", "", 0);
+        while self.generator.revision < self.latest_start {
+            self.set("barrier", "", 0);
+        }
+        let revision = self.generator.revision;
+        for (stream, server) in self.streams.iter_mut().zip(&mut self.servers) {
+            // Etcd drops a request for progress while a watch catches up.
+            let mut ask_at = Instant::now();
+            stream.wait(server, "progress", |stream| {
+                if Instant::now() >= ask_at {
+                    stream.send(&PROGRESS);
+                    ask_at = Instant::now() + Duration::from_millis(20);
+                }
+                stream.progress == revision
+            });
+        }
+        self.compare_events();
+    }
+
+    pub fn compare_events(&mut self) {
+        self.same(&"nothing", &self.streams[0].controls, &self.streams[1].controls);
+        let [ios, etcd] = self.streams.each_mut().map(|stream| mem::take(&mut stream.events));
+        for id in ios.keys().chain(etcd.keys().filter(|id| !ios.contains_key(id))) {
+            let [(mut ios, ios_responses), (mut etcd, etcd_responses)] =
+                [&ios, &etcd].map(|events| events.get(id).cloned().unwrap_or_default());
+            if ios_responses != etcd_responses {
+                self.differs("batches of events");
+            }
+            let is_oldest = |event: &mut Event| revision_of(event) == self.generator.compacted;
+            let [all, kept] = [&mut ios, &mut etcd].map(|events| events.extract_if(.., is_oldest).collect::<Vec<_>>());
+            if all != kept {
+                let mut all = all.into_iter().map(|event| Event { prev_kv: None, ..event });
+                assert!(kept.iter().all(|kept| all.any(|event| event == *kept)), "watch {id} lacks one of {kept:?}");
+                self.differs("events at the compacted revision");
+            }
+            self.same(&format!("watch {id}: the number of events"), &ios.len(), &etcd.len());
+            ios.iter().zip(&etcd).for_each(|(ios, etcd)| self.same(&format!("watch {id}"), ios, etcd));
+            self.events += ios.len();
+        }
+    }
+}
