@@ -13,6 +13,7 @@ use crate::{
     config::{check_address, command::Config},
     kv_commands::arguments::KvCommand,
     member::MemberCommand,
+    output,
     recover::arguments::Recover,
 };
 use clap::{
@@ -76,6 +77,11 @@ impl Arguments {
     pub fn read() -> Self {
         let line: Vec<OsString> = std::env::args_os().collect();
         Self::parse_from(&line, &variables()).unwrap_or_else(|error| {
+            // The error may quote a key or a value, which `clap` would print as it is.
+            if error.use_stderr() && line.iter().any(|word| word.to_string_lossy().contains(output::is_unprintable)) {
+                output::notice(error.to_string().trim_end());
+                std::process::exit(error.exit_code())
+            }
             // Help that could not be written, for example to a full disk, is an error.
             let code = if error.print().is_ok() { error.exit_code() } else { error.exit_code().max(1) };
             std::process::exit(code)

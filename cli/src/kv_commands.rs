@@ -14,7 +14,7 @@ use crate::{
     arguments::{Format, Global},
     connection::{Answer, Connection},
     exit::{Exit, Failure},
-    output::{columns, data, notice},
+    output::{columns, data, field, notice},
 };
 use arguments::{Delete, Etcd, KvCommand, List, Selection};
 use bytes::Bytes;
@@ -406,6 +406,7 @@ fn table(command: &KvCommand, found: &Found<'_>) -> Vec<u8> {
     lines.into_bytes()
 }
 
+/// A key or a value as a cell of a table.
 fn text(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(bytes).into_owned()
+    String::from_utf8_lossy(&field(bytes)).into_owned()
 }

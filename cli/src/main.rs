@@ -43,6 +43,7 @@ use std::process::ExitCode;
 
 fn main() -> ExitCode {
     allocator::keep_free_memory();
+    output::detect_terminals();
     let arguments = Arguments::read();
     let exit = run(arguments).unwrap_or_else(|failure| {
         if !failure.message.is_empty() {

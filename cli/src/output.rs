@@ -2,6 +2,9 @@
 //!
 //! `println!` and `eprintln!` panic when a write fails. Here a closed pipe ends the command silently, and a full disk
 //! under a log file does not keep a member from running on.
+//!
+//! Keys and values may hold any bytes, and a terminal obeys some of them. So all output to a terminal is escaped here,
+//! whichever command prints it. Pipes and files get the exact bytes.
 
 use crate::{
     exit::{Exit, Failure},
@@ -9,12 +12,55 @@ use crate::{
 };
 use ios_core::time::Span;
 use std::{
+    borrow::Cow,
     fmt::Display,
-    io::{self, ErrorKind, Write},
+    io::{self, ErrorKind, IsTerminal, Write},
+    sync::OnceLock,
 };
 
-/// Prints bytes as they are. If the reader of a pipe has gone, the error has no message, so the command ends silently.
+static STDOUT_IS_TERMINAL: OnceLock<bool> = OnceLock::new();
+static STDERR_IS_TERMINAL: OnceLock<bool> = OnceLock::new();
+
+/// Turns on escaping for the streams that are terminals. Unit tests do not call it, so they see the same everywhere.
+pub fn detect_terminals() {
+    STDOUT_IS_TERMINAL.get_or_init(|| io::stdout().is_terminal());
+    STDERR_IS_TERMINAL.get_or_init(|| io::stderr().is_terminal());
+}
+
+/// Whether a character controls a terminal, or the direction of the text after it.
+pub fn is_unprintable(character: char) -> bool {
+    character.is_control() || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// Escapes unprintable characters, except for those in `kept`, and bytes that are not UTF-8. The escapes are those of
+/// `$'...'` in a shell. The characters that JSON may hold unescaped get an escape that is valid in JSON too.
+fn escaped(bytes: &[u8], kept: &[char]) -> String {
+    let mut text = String::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
+        for character in chunk.valid().chars() {
+            match character {
+                _ if !is_unprintable(character) || kept.contains(&character) => text.push(character),
+                '\0'..' ' => text.extend((character as u8).escape_ascii().map(char::from)),
+                _ => text.push_str(&format!("\\u{:04x}", u32::from(character))),
+            }
+        }
+        text.extend(chunk.invalid().escape_ascii().map(char::from));
+    }
+    text
+}
+
+fn escaped_if<'b>(is_terminal: &OnceLock<bool>, bytes: &'b [u8], kept: &[char]) -> Cow<'b, [u8]> {
+    if is_terminal.get() == Some(&true) { escaped(bytes, kept).into_bytes().into() } else { bytes.into() }
+}
+
+/// A key or a value as one part of a line. On a terminal its line ends are escaped too, so it cannot forge a line.
+pub fn field(bytes: &[u8]) -> Cow<'_, [u8]> {
+    escaped_if(&STDOUT_IS_TERMINAL, bytes, &[])
+}
+
+/// Prints bytes on stdout. If the reader of a pipe has gone, the error has no message, so the command ends silently.
 pub fn data(bytes: &[u8]) -> Result<(), Failure> {
+    let bytes = &*escaped_if(&STDOUT_IS_TERMINAL, bytes, &['\n', '\t']);
     if let Some(stdout) = nonblocking_output::stdout() {
         stdout.push(bytes);
         return Ok(());
@@ -42,9 +88,11 @@ pub fn format_span(length: Span) -> String {
 
 /// Prints a line for people on stderr. Ignores errors: there is no other place to report them.
 pub fn notice(text: impl Display) {
+    let line = format!("{text}\n");
+    let line = escaped_if(&STDERR_IS_TERMINAL, line.as_bytes(), &['\n', '\t']);
     match nonblocking_output::stderr() {
-        Some(stderr) => stderr.push(format!("{text}\n").as_bytes()),
-        None => drop(writeln!(io::stderr().lock(), "{text}")),
+        Some(stderr) => stderr.push(&line),
+        None => drop(io::stderr().lock().write_all(&line)),
     }
 }
 
@@ -72,6 +120,16 @@ pub fn aligned(widths: &mut [usize], rows: &[Vec<String>]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_what_a_terminal_obeys_is_escaped_and_json_stays_valid() {
+        assert_eq!(escaped(b"\x1b[2J\0\r\n\xff\xc3", &[]), r"\x1b[2J\x00\r\n\xff\xc3");
+        assert_eq!(escaped("\"\u{e9}\" \\ \u{65e5}\n".as_bytes(), &['\n']), "\"\u{e9}\" \\ \u{65e5}\n");
+        let value = serde_json::Value::from("\u{1b}\u{7f}\u{9b}\u{202e}");
+        let shown = escaped(value.to_string().as_bytes(), &[]);
+        assert_eq!(shown, r#""\u001b\u007f\u009b\u202e""#);
+        assert_eq!(serde_json::from_str::<serde_json::Value>(&shown).unwrap(), value);
+    }
 
     #[test]
     fn lengths_of_time_are_short() {

@@ -7,7 +7,7 @@ use crate::{
     arguments::{Format, Global},
     connection::Connection,
     exit::{Exit, Failure},
-    output::{aligned, data, line, notice},
+    output::{aligned, data, field, line, notice},
 };
 use bytes::Bytes;
 use ios_core::{
@@ -164,8 +164,10 @@ impl Listing {
     pub(super) fn page<'p>(&mut self, pairs: impl Iterator<Item = Pair<'p>>) -> Vec<u8> {
         let has_begun = std::mem::replace(&mut self.has_begun, true);
         match self.format {
-            Format::Simple if self.keys_only => pairs.flat_map(|pair| [pair.key, b"\n"].concat()).collect(),
-            Format::Simple => pairs.flat_map(|pair| [pair.key, b", ", pair.value, b"\n"].concat()).collect(),
+            Format::Simple if self.keys_only => pairs.flat_map(|pair| [&*field(pair.key), b"\n"].concat()).collect(),
+            Format::Simple => {
+                pairs.flat_map(|pair| [&*field(pair.key), b", ", &field(pair.value), b"\n"].concat()).collect()
+            }
             Format::Json => {
                 let mut text = if has_begun { String::new() } else { "{\"operation\":\"list\",\"pairs\":[".to_owned() };
                 for (position, Pair { key, value, marks }) in pairs.enumerate() {

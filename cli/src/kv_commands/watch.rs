@@ -5,7 +5,7 @@ use crate::{
     arguments::{Format, Global},
     connection::{Connection, check_ports, endpoints},
     exit::{Exit, Failure},
-    output::{aligned, data, notice},
+    output::{aligned, data, field, notice},
 };
 use ios_core::{
     client::WatchEnd,
@@ -149,8 +149,9 @@ fn name(deleted: bool) -> &'static str {
 
 fn line(Event { revision, pair, deleted, .. }: &Event<'_>) -> Vec<u8> {
     let begin = format!("{revision} {} ", name(*deleted));
-    let value: &[&[u8]] = if *deleted { &[] } else { &[b", ", pair.value] };
-    [&[begin.as_bytes(), pair.key], value, &[b"\n"]].concat().concat()
+    let (key, value) = (field(pair.key), field(pair.value));
+    let value: &[&[u8]] = if *deleted { &[] } else { &[b", ", &value] };
+    [&[begin.as_bytes(), &key], value, &[b"\n"]].concat().concat()
 }
 
 fn json(Event { revision, pair, deleted, previous }: &Event<'_>) -> Value {

@@ -6,6 +6,7 @@ use rustix::{
     pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt},
 };
 use std::{
+    ffi::OsStr,
     fs::File,
     io::{BufRead, BufReader, Read, Write},
     os::unix::{ffi::OsStrExt, process::ExitStatusExt},
@@ -171,6 +172,50 @@ fn ctrl_c_ends_the_interactive_client_after_a_program_has_run() {
     assert_eq!(client.wait().unwrap().signal(), Some(Signal::INT.as_raw()));
 }
 
+#[test]
+fn keys_and_values_are_escaped_on_a_terminal_and_exact_in_a_pipe() {
+    let cluster = single();
+    let (key, value) = (&b"k\x1b]0;x\x07\xff"[..], &b"v\x1b[2J\xc2\x9b\r\nforged"[..]);
+    let lease = cluster.ios(&["lease", "grant", "1h"]);
+    let ios = |line: &str| {
+        let mut command = cluster.command(&[]);
+        command.args(line.split(' ').map(|word| match word {
+            "KEY" => OsStr::from_bytes(key),
+            "VALUE" => OsStr::from_bytes(value),
+            "LEASE" => OsStr::new(lease.trim()),
+            word => OsStr::new(word),
+        }));
+        command
+    };
+    assert_success(&ios("put KEY VALUE --lease LEASE").output().unwrap());
+    assert_eq!(ios("ls").output().unwrap().stdout, [key, b", ", value, b"\n"].concat());
+    assert_eq!(ios("get KEY --raw").output().unwrap().stdout, value);
+    let (key, value) = (r"k\x1b]0;x\x07\xff", r"v\x1b[2J\u009b\r");
+    for (line, shown) in [
+        ("ls", format!("{key}, {value}\\nforged\n")),
+        ("ls --keys-only", format!("{key}\n")),
+        ("ls -o table", format!("{key}  {value}\\nforged ")),
+        ("ls -o json", r#""v\u001b[2J\u009b\r\nforged""#.to_owned()),
+        ("export", r"[2J\u009b".to_owned()),
+        ("get KEY", format!("{value}\nforged\n")),
+        ("get KEY --raw", format!("{value}\nforged")),
+        ("watch --from 1", format!("put {key}, {value}\\nforged\n")),
+        ("lease show LEASE", format!("left\n{key}\n")),
+        ("txn ls", format!("{key}, {value}\n")),
+        ("incr KEY", key.to_owned()),
+        ("put k --file VALUE", format!("cannot read {value}")),
+        ("exists k VALUE", "unexpected argument 'v".to_owned()),
+    ] {
+        let printed = Terminal::start(&ios(line), cluster.root.path()).expect(&shown);
+        let printed = String::from_utf8(printed).unwrap().replace("\r\n", "");
+        assert!(!printed.contains(char::is_control), "{line}: {printed:?}");
+    }
+    let mut terminal = Terminal::start(&ios("repl"), cluster.root.path());
+    terminal.expect("Enter command: ");
+    terminal.type_in("print\r");
+    terminal.expect(&format!("{key}, {value}\n"));
+}
+
 /// A process on its own pseudo-terminal, and its output.
 struct Terminal {
     child: std::process::Child,
@@ -186,7 +231,7 @@ impl Terminal {
         unlockpt(&master).unwrap();
         let name = ptsname(&master, Vec::new()).unwrap();
         let slave = || {
-            let path = Path::new(std::ffi::OsStr::from_bytes(name.as_bytes()));
+            let path = Path::new(OsStr::from_bytes(name.as_bytes()));
             File::options().read(true).write(true).open(path).unwrap()
         };
         // With a controlling terminal, Ctrl-C sends a signal.
@@ -218,14 +263,13 @@ impl Terminal {
         self.keys.write_all(keys.as_bytes()).unwrap();
     }
 
-    /// Waits until the screen shows this text, then clears the recorded output.
-    fn expect(&mut self, text: &str) {
+    /// Waits until the screen shows this text, then takes the recorded output.
+    fn expect(&mut self, text: &str) -> Vec<u8> {
         let begun = Instant::now();
         loop {
             let screen = screen(&self.seen);
             if screen.contains(text) {
-                self.seen.clear();
-                return;
+                return std::mem::take(&mut self.seen);
             }
             let left = TIMEOUT.saturating_sub(begun.elapsed());
             match self.printed.recv_timeout(left) {
