@@ -1,5 +1,7 @@
 //! The command line of `ios`: every command, its options, and its help.
 
+pub mod spellings;
+
 use crate::{
     backup::arguments::{Backup, Restore},
     bench::{
@@ -88,12 +90,16 @@ impl Arguments {
         })
     }
 
-    fn parse_from(line: &[OsString], variables: &[String]) -> Result<Self, clap::Error> {
+    /// Parses a line whose first word is the program. `variables` are the names of ours in the environment.
+    pub fn parse_from(line: &[OsString], variables: &[String]) -> Result<Self, clap::Error> {
         let mut command = Self::command().mut_args(without_empty_variable);
         if let Some(why) = misspelt(variables, &command) {
             return Err(command.error(ErrorKind::UnknownArgument, why));
         }
-        let matches = command.try_get_matches_from_mut(line)?;
+        let line = &spellings::translate(&command, line)
+            .map_err(|advice| clap::Error::raw(ErrorKind::InvalidSubcommand, format!("{advice}\n")))?;
+        let matches = command.try_get_matches_from_mut(line);
+        let matches = matches.map_err(|error| spellings::with_advice(&Self::command(), line, error))?;
         let mut arguments = Self::from_arg_matches(&matches)?;
         let Some(format) = named_format(line, &matches) else { return Ok(arguments) };
         arguments.global.output = Some(format);
@@ -115,8 +121,8 @@ fn named_format(line: &[OsString], matches: &ArgMatches) -> Option<Format> {
     let is_named = |option| matches.value_source(option) == Some(ValueSource::CommandLine);
     let output = matches.get_one::<Format>("output").copied().filter(|_| is_named("output"));
     let words = line.iter().take_while(|word| *word != "--").map(|word| word.as_encoded_bytes());
-    let last =
-        words.filter(|word| *word == b"--json" || word.starts_with(b"--output") || word.starts_with(b"-o")).last();
+    let names = ["--json", "--output", "-o", "--write-out", "-w"];
+    let last = words.filter(|word| names.iter().any(|name| word.starts_with(name.as_bytes()))).last();
     let is_json = is_named("json") && (output.is_none() || last == Some(b"--json"));
     if is_json { Some(Format::Json) } else { output }
 }
@@ -164,9 +170,11 @@ pub struct Global {
     pub endpoints: Vec<String>,
     /// Print answers in this format
     #[arg(short, long, global = true, value_name = "FORMAT", env = "IOS_OUTPUT")]
+    #[arg(alias = "write-out", short_alias = 'w')]
     pub output: Option<Format>,
     /// Wait at most this long for an outcome, such as 500ms, 30s or 5m
     #[arg(long, global = true, value_name = "TIME", default_value = "5s", value_parser = span, env = "IOS_TIMEOUT")]
+    #[arg(alias = "command-timeout")]
     pub timeout: Span,
     /// Choose the members that may answer a read: leader, participant (any member with `participant_read = true`), or
     /// stale (any member, at once, perhaps with old data)
@@ -496,9 +504,13 @@ fn persistence(text: &str) -> Result<Persistence, String> {
 }
 
 fn read_mode(text: &str) -> Result<ReadMode, String> {
-    let modes = [ReadMode::Leader, ReadMode::Participant, ReadMode::Stale];
-    let named = modes.into_iter().find(|mode| mode.to_string() == text);
-    named.ok_or_else(|| "choose leader, participant or stale".to_owned())
+    // The letters are those of `etcdctl get --consistency`: linearizable and serializable.
+    match text {
+        "leader" | "l" => Ok(ReadMode::Leader),
+        "participant" => Ok(ReadMode::Participant),
+        "stale" | "s" => Ok(ReadMode::Stale),
+        _ => Err("choose leader, participant or stale".to_owned()),
+    }
 }
 
 /// Parses a duration, which may be zero. A number alone counts seconds.

@@ -16,7 +16,7 @@ use crate::{
     exit::{Exit, Failure},
     output::{columns, data, field, notice},
 };
-use arguments::{Delete, Etcd, KvCommand, List, Selection};
+use arguments::{Delete, Etcd, KvCommand, List};
 use bytes::Bytes;
 use ios_core::{
     ids::{LeaseId, Revision},
@@ -46,15 +46,10 @@ pub fn run(global: &Global, command: &KvCommand) -> Result<Exit, Failure> {
     let ended = match command {
         KvCommand::Watch(arguments) => watch::run(&mut connection, global, arguments),
         KvCommand::Ls(List { prefix, beginning, selection }) => {
-            let prefix = prefix.as_ref().or(beginning.as_ref()).map_or(&b""[..], |prefix| prefix.as_bytes());
-            lists::list(&mut connection, global, prefix, selection)
+            let prefix = prefix.always(beginning.as_ref())?;
+            lists::list(&mut connection, global, Keys::with_prefix(prefix, b"", &mut Vec::new()), selection)
         }
-        KvCommand::Get { prefix: Some(prefix), selection, .. } => {
-            lists::list(&mut connection, global, prefix.as_bytes(), selection)
-        }
-        KvCommand::Get { selection: Selection { limit: Some(_), .. } | Selection { keys_only: true, .. }, .. } => {
-            Err(Failure::new(Exit::Usage, "--limit and --keys-only belong to: ios get --prefix PREFIX"))
-        }
+        KvCommand::Get { .. } => get(&mut connection, global, command),
         KvCommand::Export { prefix, at } => {
             let prefix = prefix.as_ref().map_or(&b""[..], |prefix| prefix.as_bytes());
             dump::export(&mut connection, global, prefix, *at)
@@ -65,22 +60,45 @@ pub fn run(global: &Global, command: &KvCommand) -> Result<Exit, Failure> {
         KvCommand::Import { file, replace, .. } => dump::import(&mut connection, global, file.as_deref(), *replace),
         KvCommand::Txn { text } => transactions::run(&mut connection, global, text),
         KvCommand::Lease(command) => leases::run(&mut connection, global, command),
-        KvCommand::Count { prefix, at } if prefix.is_some() || at.is_some() => {
-            let prefix = prefix.as_ref().map_or(&b""[..], |prefix| prefix.as_bytes());
-            lists::count(&mut connection, global, prefix, *at)
-        }
-        KvCommand::Delete(Delete { prefix: Some(prefix), .. }) if prefix.is_empty() => {
-            let why = "an empty prefix matches every key; to delete all keys: ios delete --all";
-            Err(Failure::new(Exit::Usage, why))
-        }
-        KvCommand::Delete(Delete { prefix: Some(prefix), .. }) => {
-            lists::delete(&mut connection, global, prefix.as_bytes())
-        }
+        KvCommand::Count { prefix, beginning, at } => match prefix.always(beginning.as_ref())? {
+            b"" if at.is_none() && beginning.is_none() => one(&mut connection, global, command, &value),
+            prefix => lists::count(&mut connection, global, prefix, *at),
+        },
         KvCommand::Delete(Delete { all: true, .. }) => lists::delete(&mut connection, global, b""),
+        KvCommand::Delete(Delete { key, prefix, .. }) => match prefix.of(key.as_ref())? {
+            // A script whose variable is not set must not empty the store.
+            Some(b"") => {
+                let why = "an empty prefix matches every key; to delete all keys: ios delete --all";
+                Err(Failure::new(Exit::Usage, why))
+            }
+            Some(prefix) => lists::delete(&mut connection, global, prefix),
+            None => one(&mut connection, global, command, &value),
+        },
         _ => one(&mut connection, global, command, &value),
     };
     connection.close();
     ended
+}
+
+/// Runs `ios get`, which reads one key or a range.
+fn get(connection: &mut Connection, global: &Global, command: &KvCommand) -> Result<Exit, Failure> {
+    let KvCommand::Get { key, end, prefix, from_key, count_only, selection, .. } = command else {
+        unreachable!("the caller has matched it")
+    };
+    let usage = |why| Err(Failure::new(Exit::Usage, why));
+    let (first, mut after_prefix) = (key.as_ref().map_or(&b""[..], |key| key.as_bytes()), Vec::new());
+    let keys = match (prefix.of(key.as_ref())?, end) {
+        (Some(prefix), _) if *count_only => return lists::count(connection, global, prefix, selection.at),
+        _ if *count_only => return usage("--count-only belongs to --prefix; see also: ios count, ios exists KEY"),
+        (Some(prefix), _) => Keys::with_prefix(prefix, b"", &mut after_prefix),
+        (None, Some(end)) => Keys::Between(first, end.as_bytes()),
+        (None, None) if *from_key => Keys::From(first),
+        (None, None) if selection.limit.is_some() || selection.keys_only => {
+            return usage("--limit and --keys-only belong to: ios get --prefix PREFIX");
+        }
+        (None, None) => return one(connection, global, command, &[]),
+    };
+    lists::list(connection, global, keys, selection)
 }
 
 /// Runs a command that is a single operation.

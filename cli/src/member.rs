@@ -21,7 +21,7 @@ use std::{collections::BTreeMap, fmt::Display};
 #[derive(Subcommand, Clone, Debug)]
 pub enum MemberCommand {
     /// List the members, each with the disk that votes for it, and the disks that wait for a vote
-    #[command(before_help = "Example:\n  ios member ls")]
+    #[command(before_help = "Example:\n  ios member ls", visible_alias = "list")]
     Ls,
     /// Make new disks members of the cluster
     ///
@@ -36,7 +36,7 @@ pub enum MemberCommand {
         force: bool,
     },
     /// Remove members. Those that run stop by themselves, and a leader hands over first
-    #[command(before_help = "Example:\n  ios member remove 0 1")]
+    #[command(before_help = "Example:\n  ios member remove 0 1", visible_alias = "rm")]
     Remove(Members),
     /// Give the vote of a lost disk to the new one that has joined in its place
     ///

@@ -37,7 +37,7 @@ fn a_mistyped_option_is_not_taken_for_a_key_or_value() {
         ("ios delete key --all", "cannot be used with"),
         ("ios cas key old", "<NEW>"),
         ("ios cas --absent key old new", "cannot be used with"),
-        ("ios ls --limit 0", "0 is not in 1.."),
+        ("ios ls --limit 0", "leave it out to print all keys"),
     ] {
         let error = parse(line).unwrap_err();
         assert!(error.contains(advice), "{line}: {error}");
@@ -91,6 +91,85 @@ fn a_member_is_accepted_by_the_name_that_ios_prints() {
         "ios cluster set quorum=explicit:q2=1+n3/q1=n3",
     ] {
         assert_same(line, &line.replace("n3", "3"));
+    }
+}
+
+#[test]
+fn the_spellings_of_etcdctl_and_redis_cli_mean_the_same() {
+    for (line, same) in [
+        ("set k v", "put k v"),
+        ("-o json --timeout 1s SET k v", "-o json --timeout 1s put k v"),
+        ("del k", "delete k"),
+        ("rm k/ --prefix", "delete --prefix k/"),
+        ("list --rev 3", "ls --at 3"),
+        ("get k --rev=3 --consistency=s -w json", "get k --at 3 --read stale -o json"),
+        ("--json count --write-out=table", "--json count -o table"),
+        ("--command-timeout 1m --debug dbsize", "--timeout 60s --log debug count"),
+        ("watch k --rev 3", "watch k --from 3"),
+        ("put k v --ignore-lease", "put k v --lease keep"),
+        ("compaction 3", "compact 3"),
+        ("lease list", "lease ls"),
+        ("lease timetolive 00000000000000ff --keys", "lease show ff"),
+        ("lease keep-alive ff", "lease keep ff"),
+        ("lease keep-alive ff --once", "lease refresh ff"),
+        ("lease keep-alive --once ff", "lease refresh ff"),
+        ("member list", "member ls"),
+        ("-w table endpoint status --cluster", "status -o table"),
+        ("endpoint health", "health"),
+        ("snapshot save f", "backup f"),
+        ("snapshot status f", "backup inspect f"),
+        ("elect e -l", "leader e --watch"),
+        ("elect --listen e", "leader e --watch"),
+        ("SET k KEY NX", "cas --absent k KEY"),
+        ("setnx k v", "cas --absent k v"),
+        ("set k v keepttl", "put k v --lease keep"),
+        ("incrby k 3", "incr k 3"),
+        ("decr k", "incr k -1"),
+        ("decrby k 3", "incr k -3"),
+        ("unlink k", "delete k"),
+        ("keys conf/*", "ls conf/ --keys-only"),
+        ("ping", "health"),
+        ("info", "status"),
+        ("update k v", "put k v"),
+        ("print", "ls"),
+        // Keys, values and the words of another program are not translated.
+        ("set keys ping", "put -- keys ping"),
+    ] {
+        assert_same(&format!("ios {line}"), &format!("ios {same}"));
+    }
+    assert!(format!("{:?}", parse("ios lock l -- job --debug")).contains("--debug"));
+}
+
+#[test]
+fn what_ios_lacks_is_refused_with_its_own_spelling() {
+    for (line, advice) in [
+        ("alarm list", "ios doctor"),
+        ("user add root", "no users"),
+        ("defrag", "ios compact"),
+        ("endpoint hashkv", "ios doctor"),
+        ("move-leader 3", "ios transfer --to n2"),
+        ("member promote 3", "ios member add"),
+        ("member add n3 --peer-urls=http://h:1", "--join"),
+        ("snapshot restore f", "ios restore FILE"),
+        ("del a b", "ios txn 'delete A; delete B'"),
+        ("del a --prefix b", "ios delete --prefix PREFIX"),
+        ("del a --from-key", "ios delete --prefix PREFIX"),
+        ("FLUSHALL", "ios delete --all"),
+        ("put k", "--file -"),
+        ("put k v --prev-kv", "ios txn 'get KEY; put"),
+        ("get k --prefix --sort-by=MODIFY", "order of the keys"),
+        ("watch k -- echo changed", "--exec"),
+        ("lock l echo held", "ios lock NAME -- COMMAND"),
+        ("txn", "ios txn 'if"),
+        ("mget a b", "ios txn 'get A; get B'"),
+        ("keys a*b*", "ios ls PREFIX"),
+        ("config get save", "ios config show"),
+        ("--cacert ca.crt get k", "no TLS"),
+        ("-h host set k v", "--endpoints HOST:PORT"),
+        ("-p 6379 get k", "--endpoints HOST:PORT"),
+    ] {
+        let error = parse(&format!("ios {line}")).unwrap_err();
+        assert!(error.starts_with("error: ") && error.contains(advice), "{line}: {error}");
     }
 }
 

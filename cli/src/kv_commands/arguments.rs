@@ -1,9 +1,13 @@
 //! The command line of the commands about keys, leases and revisions.
 
-use crate::{arguments::span_or_zero, config::check_address};
+use crate::{
+    arguments::span_or_zero,
+    config::check_address,
+    exit::{Exit, Failure},
+};
 use clap::{Args, Subcommand};
 use ios_core::{ids::LeaseId, service::store::Attach, time::Span};
-use std::{ffi::OsString, path::PathBuf};
+use std::{ffi::OsString, os::unix::ffi::OsStrExt, path::PathBuf};
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum KvCommand {
@@ -13,14 +17,22 @@ pub enum KvCommand {
                              ios get --prefix sessions/ --limit 10")]
     Get {
         /// Key to read
-        #[arg(required_unless_present = "prefix")]
+        #[arg(required_unless_present = "as_prefix")]
         key: Option<OsString>,
+        /// Print all keys from KEY on and before this one
+        #[arg(conflicts_with_all = ["as_prefix", "from_key"])]
+        end: Option<OsString>,
         /// Print the value's bytes only, without a line end
-        #[arg(long, conflicts_with = "prefix")]
+        #[arg(long, conflicts_with_all = ["as_prefix", "end", "from_key", "count_only"])]
         raw: bool,
-        /// Print all keys with this prefix, like `ios ls`
-        #[arg(long, value_name = "PREFIX", conflicts_with = "key")]
-        prefix: Option<OsString>,
+        #[command(flatten)]
+        prefix: Prefix,
+        /// Print all keys from KEY on
+        #[arg(long, conflicts_with = "as_prefix")]
+        from_key: bool,
+        /// With --prefix, print the number of keys, like `ios count`
+        #[arg(long, conflicts_with = "limit")]
+        count_only: bool,
         #[command(flatten)]
         selection: Selection,
     },
@@ -28,6 +40,7 @@ pub enum KvCommand {
     #[command(before_help = "Examples:\n  ios put greeting 'hello, world'\n  ios put photo --file photo.png\n  \
                              date | ios put now --file -\n  ios put temperature -- -5\n  \
                              ios put worker/7 busy --lease $(ios lease grant 10s)")]
+    #[command(visible_alias = "set")]
     Put {
         /// Key to write
         key: OsString,
@@ -45,7 +58,11 @@ pub enum KvCommand {
         sequential: bool,
     },
     /// Delete a key, or all keys with a prefix
+    ///
+    /// With --prefix, the number of deleted keys is printed. This is not atomic: up to 1000 keys are deleted at a time,
+    /// and a key written meanwhile may remain. An empty prefix is refused.
     #[command(before_help = "Examples:\n  ios delete greeting\n  ios delete --prefix sessions/")]
+    #[command(visible_aliases = ["del", "rm"])]
     Delete(Delete),
     /// Check whether a key exists; exit with 3 if not
     #[command(before_help = "Example:\n  if ios exists greeting; then ios get greeting; fi")]
@@ -57,16 +74,19 @@ pub enum KvCommand {
     #[command(before_help = "Examples:\n  ios count\n  ios count --prefix sessions/")]
     Count {
         /// Count only keys with this prefix. Many keys take several requests, all answered from the same state
-        #[arg(long, value_name = "PREFIX")]
-        prefix: Option<OsString>,
+        #[arg(value_name = "PREFIX")]
+        beginning: Option<OsString>,
+        #[command(flatten)]
+        prefix: Prefix,
         /// Count the keys that existed at this revision
-        #[arg(long, value_name = "REVISION")]
+        #[arg(long, visible_alias = "rev", value_name = "REVISION")]
         at: Option<u64>,
     },
     /// List keys and values in the order of their keys
     #[command(
         before_help = "Examples:\n  ios ls\n  ios ls --prefix sessions/ --keys-only\n  ios ls --limit 10 -o json"
     )]
+    #[command(visible_alias = "list")]
     Ls(List),
     /// Print changes of keys as they happen, or run a command after them
     #[command(before_help = "Examples:\n  ios watch conf/\n  ios watch conf/ --exec 'systemctl reload app'\n  \
@@ -120,7 +140,7 @@ pub enum KvCommand {
         /// Only keys with this prefix
         prefix: Option<OsString>,
         /// Print the state as it was at this revision
-        #[arg(long, value_name = "REVISION")]
+        #[arg(long, visible_alias = "rev", value_name = "REVISION")]
         at: Option<u64>,
     },
     /// Write the keys of an export, or copy a running etcd
@@ -145,6 +165,7 @@ pub enum KvCommand {
     },
     /// Forget all states before a revision. They can no longer be read
     #[command(before_help = "Example:\n  ios compact 2")]
+    #[command(alias = "compaction")]
     Compact {
         /// Oldest revision to keep
         revision: u64,
@@ -170,6 +191,7 @@ pub enum LeaseCommand {
     /// Refresh a lease again and again, until it is ended
     ///
     /// Exits with 3 when the lease has ended, for example by `ios lease revoke`.
+    #[command(alias = "keep-alive")]
     Keep {
         /// Id of the lease
         #[arg(value_parser = lease)]
@@ -182,12 +204,14 @@ pub enum LeaseCommand {
         id: LeaseId,
     },
     /// Print the time that is left, and the keys
+    #[command(alias = "timetolive")]
     Show {
         /// Id of the lease
         #[arg(value_parser = lease)]
         id: LeaseId,
     },
     /// List the ids of all leases
+    #[command(visible_alias = "list")]
     Ls,
 }
 
@@ -226,44 +250,85 @@ fn attach(text: &str) -> Result<Attach, String> {
     if text == "keep" { Ok(Attach::Keep) } else { lease(text).map(Attach::To) }
 }
 
+// As a flag, it may stand after the key, as in `etcdctl`, or before it, where the key reads like its value.
+#[derive(Args, Clone, Debug, Default)]
+pub struct Prefix {
+    /// Take the argument as a prefix, which stands for all keys that begin with it
+    #[arg(long = "prefix", value_name = "PREFIX", require_equals = true)]
+    as_prefix: Option<Option<OsString>>,
+}
+
+impl Prefix {
+    /// The prefix that this option makes of a command's argument, or `None` if that stays a key. Without an argument,
+    /// the prefix is empty.
+    pub fn of<'a>(&'a self, argument: Option<&'a OsString>) -> Result<Option<&'a [u8]>, Failure> {
+        let usage = |why| Err(Failure::new(Exit::Usage, why));
+        let Some(value) = &self.as_prefix else { return Ok(None) };
+        // `etcdctl` takes true or false after each flag.
+        match (value.as_ref().map(|value| value.as_bytes()), argument.map(|argument| argument.as_bytes())) {
+            (Some(b"true" | b"false"), None) => usage("the prefix is missing; write: --prefix PREFIX"),
+            (Some(b"false"), Some(_)) => Ok(None),
+            (None | Some(b"true"), prefix) | (prefix, None) => Ok(Some(prefix.unwrap_or_default())),
+            (Some(_), Some(_)) => usage("give one prefix only: --prefix PREFIX"),
+        }
+    }
+
+    /// Like [`Self::of`], for a command whose argument is a prefix anyway.
+    pub fn always<'a>(&'a self, argument: Option<&'a OsString>) -> Result<&'a [u8], Failure> {
+        match self.of(argument)? {
+            None if self.as_prefix.is_some() => {
+                Err(Failure::new(Exit::Usage, "this takes a prefix. For one key: ios get KEY, or ios watch --key KEY"))
+            }
+            prefix => Ok(prefix.or(argument.map(|prefix| prefix.as_bytes())).unwrap_or_default()),
+        }
+    }
+}
+
 #[derive(Args, Clone, Debug)]
 pub struct Delete {
     /// Key to delete
-    #[arg(required_unless_present_any = ["prefix", "all"])]
+    #[arg(required_unless_present_any = ["as_prefix", "all"])]
     pub key: Option<OsString>,
-    /// Delete all keys with this prefix, and print their number. This is not atomic: up to 1000 keys are deleted at a
-    /// time, and a key written meanwhile may remain
-    #[arg(long, value_name = "PREFIX", conflicts_with = "key")]
-    pub prefix: Option<OsString>,
+    #[command(flatten)]
+    pub prefix: Prefix,
     /// Delete all keys, in the same way as --prefix
-    #[arg(long, conflicts_with_all = ["key", "prefix"])]
+    #[arg(long, conflicts_with_all = ["key", "as_prefix"])]
     pub all: bool,
 }
 
 #[derive(Args, Clone, Debug)]
 pub struct List {
-    /// Same as --prefix
+    /// List only keys with this prefix
     #[arg(value_name = "PREFIX")]
     pub beginning: Option<OsString>,
-    /// List only keys with this prefix
-    #[arg(long, value_name = "PREFIX", conflicts_with = "beginning")]
-    pub prefix: Option<OsString>,
+    #[command(flatten)]
+    pub prefix: Prefix,
     #[command(flatten)]
     pub selection: Selection,
 }
 
 /// The state to read, and the part of it to print.
-#[derive(Args, Clone, Debug)]
+#[derive(Args, Clone, Debug, Default)]
 pub struct Selection {
     /// Read the state as it was at this revision
-    #[arg(long, value_name = "REVISION")]
+    #[arg(long, visible_alias = "rev", value_name = "REVISION")]
     pub at: Option<u64>,
     /// Print at most this many keys
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, value_name = "N", value_parser = limit)]
     pub limit: Option<u32>,
     /// Print keys without their values
     #[arg(long)]
     pub keys_only: bool,
+    /// Print values without their keys, in the format `simple`
+    #[arg(long, alias = "print-value-only", conflicts_with = "keys_only")]
+    pub values_only: bool,
+}
+
+fn limit(text: &str) -> Result<u32, String> {
+    match text.parse() {
+        Ok(0) => Err("must be at least 1; leave it out to print all keys".to_owned()),
+        parsed => parsed.map_err(|error| format!("{error}")),
+    }
 }
 
 #[derive(Args, Clone, Debug)]
@@ -271,11 +336,13 @@ pub struct Watch {
     /// Watch the keys with this prefix; all keys if it is left out
     #[arg(value_name = "PREFIX")]
     pub prefix: Option<OsString>,
+    #[command(flatten)]
+    pub flag: Prefix,
     /// Watch only this key
-    #[arg(long, value_name = "KEY", conflicts_with = "prefix")]
+    #[arg(long, value_name = "KEY", conflicts_with_all = ["prefix", "as_prefix"])]
     pub key: Option<OsString>,
     /// Begin with the changes of this revision. By default, only changes after the start of the command count
-    #[arg(long, value_name = "REVISION")]
+    #[arg(long, visible_alias = "rev", value_name = "REVISION")]
     pub from: Option<u64>,
     /// Run this shell command after changes, in place of printing them. It runs once at a time; changes meanwhile lead
     /// to one more run. IOS_REVISION is the revision of the latest change

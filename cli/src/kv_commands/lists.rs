@@ -32,8 +32,10 @@ pub(super) struct Pages {
 impl Pages {
     /// Pages of the keys with a prefix, as they were at a revision; `None` is the current one.
     pub(super) fn new(prefix: &[u8], at: Option<u64>, limit: Option<u32>, part: Part) -> Result<Self, Failure> {
-        let mut end = Vec::new();
-        let keys = Keys::with_prefix(prefix, b"", &mut end);
+        Self::of(Keys::with_prefix(prefix, b"", &mut Vec::new()), at, limit, part)
+    }
+
+    fn of(keys: Keys<'_>, at: Option<u64>, limit: Option<u32>, part: Part) -> Result<Self, Failure> {
         let revision = Revision(at.unwrap_or(0));
         let range = Range { at: revision, limit: limit.unwrap_or(u32::MAX), part, ..Range::new(keys) };
         let request =
@@ -64,11 +66,15 @@ pub(super) fn found_in(reply: &[u8]) -> Result<Found<'_>, Failure> {
 pub fn list(
     connection: &mut Connection,
     global: &Global,
-    prefix: &[u8],
-    &Selection { at, limit, keys_only }: &Selection,
+    keys: Keys<'_>,
+    &Selection { at, limit, keys_only, values_only }: &Selection,
 ) -> Result<Exit, Failure> {
-    let mut pages = Pages::new(prefix, at, limit, if keys_only { Part::Keys } else { Part::Entries })?;
-    let mut listing = Listing::new(global.output.unwrap_or(Format::Simple), keys_only);
+    let format = global.output.unwrap_or(Format::Simple);
+    if values_only && format != Format::Simple {
+        return Err(Failure::new(Exit::Usage, "--values-only needs --output simple"));
+    }
+    let mut pages = Pages::of(keys, at, limit, if keys_only { Part::Keys } else { Part::Entries })?;
+    let mut listing = Listing { values_only, ..Listing::new(format, keys_only) };
     let mut is_cut = false;
     while let Some(reply) = pages.next(connection)? {
         let found = found_in(&reply)?;
@@ -151,6 +157,7 @@ fn print_number(global: &Global, name: &str, prefix: &[u8], number: u64, revisio
 pub(super) struct Listing {
     format: Format,
     keys_only: bool,
+    values_only: bool,
     has_begun: bool,
     /// Widths of the columns so far. Later pages may need wider ones.
     widths: [usize; 5],
@@ -158,12 +165,15 @@ pub(super) struct Listing {
 
 impl Listing {
     pub(super) fn new(format: Format, keys_only: bool) -> Self {
-        Self { format, keys_only, has_begun: false, widths: [0; 5] }
+        Self { format, keys_only, values_only: false, has_begun: false, widths: [0; 5] }
     }
 
     pub(super) fn page<'p>(&mut self, pairs: impl Iterator<Item = Pair<'p>>) -> Vec<u8> {
         let has_begun = std::mem::replace(&mut self.has_begun, true);
         match self.format {
+            Format::Simple if self.values_only => {
+                pairs.flat_map(|pair| [&*field(pair.value), b"\n"].concat()).collect()
+            }
             Format::Simple if self.keys_only => pairs.flat_map(|pair| [&*field(pair.key), b"\n"].concat()).collect(),
             Format::Simple => {
                 pairs.flat_map(|pair| [&*field(pair.key), b", ", &field(pair.value), b"\n"].concat()).collect()

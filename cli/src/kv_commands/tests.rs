@@ -1,6 +1,7 @@
 //! What each answer prints, in every format.
 
 use super::*;
+use arguments::{Prefix, Selection};
 use bytes::Bytes;
 use expect_test::{Expect, expect};
 use ios_core::{
@@ -47,8 +48,11 @@ fn get(key: &str) -> KvCommand {
     KvCommand::Get {
         key: Some(key.into()),
         raw: false,
-        prefix: None,
-        selection: Selection { at: None, limit: None, keys_only: false },
+        end: None,
+        prefix: Prefix::default(),
+        from_key: false,
+        count_only: false,
+        selection: Selection::default(),
     }
 }
 
@@ -57,7 +61,7 @@ fn put(key: &str, value: &str) -> KvCommand {
 }
 
 fn delete(key: &str) -> KvCommand {
-    KvCommand::Delete(Delete { key: Some(key.into()), prefix: None, all: false })
+    KvCommand::Delete(Delete { key: Some(key.into()), prefix: Prefix::default(), all: false })
 }
 
 const SIMPLE: Form = Form::Format(Format::Simple);
@@ -107,7 +111,7 @@ fn simple_answers_are_those_of_the_interactive_client() {
     "#]],
     );
     check(
-        &KvCommand::Count { prefix: None, at: None },
+        &KvCommand::Count { beginning: None, prefix: Prefix::default(), at: None },
         SIMPLE,
         expect![[r#"
         2
@@ -164,8 +168,8 @@ fn a_key_is_created_only_if_it_is_absent() {
 #[test]
 fn a_raw_value_is_its_bytes_alone() {
     let get = |key: &str| {
-        let selection = Selection { at: None, limit: None, keys_only: false };
-        KvCommand::Get { key: Some(key.into()), raw: true, prefix: None, selection }
+        let (key, prefix, selection) = (Some(key.into()), Prefix::default(), Selection::default());
+        KvCommand::Get { key, end: None, raw: true, prefix, from_key: false, count_only: false, selection }
     };
     check(
         &get("a"),
@@ -285,7 +289,7 @@ fn tables_have_a_heading() {
         "#]],
     );
     check(
-        &KvCommand::Count { prefix: None, at: None },
+        &KvCommand::Count { beginning: None, prefix: Prefix::default(), at: None },
         TABLE,
         expect![[r#"
         COUNT

@@ -33,7 +33,7 @@ pub fn run(connection: &mut Connection, global: &Global, arguments: &Arguments) 
     let mut end = Vec::new();
     let keys = match (&arguments.key, &arguments.prefix) {
         (Some(key), _) => Keys::One(key.as_bytes()),
-        (None, prefix) => Keys::with_prefix(prefix.as_deref().map_or(b"", OsStr::as_bytes), b"", &mut end),
+        (None, prefix) => Keys::with_prefix(arguments.flag.always(prefix.as_ref())?, b"", &mut end),
     };
     let from = match arguments.from {
         Some(revision) => check_ports(&endpoints(global)?).map(|()| Revision(revision))?,

@@ -4,7 +4,7 @@
 use crate::fixture::{Cluster, TIMEOUT, assert_success, connect};
 use std::{
     fs::{self, File},
-    io::{Read, Write},
+    io::{BufRead, BufReader, Read, Write},
     process::{Output, Stdio},
 };
 
@@ -216,4 +216,44 @@ fn the_examples_in_the_help_run() {
     assert_success(&output);
     assert!(String::from_utf8_lossy(&output.stdout).contains("hello\n"), "{script}");
     assert_eq!(fs::read(root.join("photo.png")).unwrap(), b"\x89PNG\r\n");
+}
+
+#[test]
+fn a_prefix_is_given_as_in_etcdctl_or_as_a_value_and_an_empty_one_deletes_nothing() {
+    let cluster = single();
+    cluster.ios(&["txn", "set a/1 x; set a/2 y; set b z; set c w"]);
+    let run = |line: &str| ios(&cluster, &line.split(' ').map(|word| word.trim_matches('\'')).collect::<Vec<_>>());
+    for line in ["del --prefix", "del '' --prefix", "del --prefix=", "del --prefix=true", "del a --prefix=b"] {
+        let (_, stderr, code) = run(line);
+        assert!(code == 2 && stderr.contains("prefix"), "{line}: {stderr}");
+    }
+    assert_eq!(ios(&cluster, &["txn", "delete --prefix ''"]).2, 2);
+    for (line, expected) in [
+        ("get a/ --prefix", "a/1, x\na/2, y\n"),
+        ("get --prefix a/ --keys-only", "a/1\na/2\n"),
+        ("get --prefix=a/ --print-value-only", "x\ny\n"),
+        ("get a/ --prefix=true --count-only", "2\n"),
+        ("get b --prefix=false --print-value-only", "z\n"),
+        ("get '' --prefix --keys-only --limit=1", "a/1\n"),
+        ("get a/2 c", "a/2, y\nb, z\n"),
+        ("get c a", ""),
+        ("get b --from-key", "b, z\nc, w\n"),
+        ("list a/ --prefix --rev 1", ""),
+        ("count a/", "2\n"),
+        ("keys *", "a/1\na/2\nb\nc\n"),
+        ("del a/ --prefix=false", "OK\n"),
+        ("del a/ --prefix", "2\n"),
+        ("rm --prefix=b", "1\n"),
+        ("dbsize", "1\n"),
+    ] {
+        let (stdout, stderr, code) = run(line);
+        assert_eq!((stdout, code), (expected.into(), 0), "{line}: {stderr}");
+    }
+    for line in ["watch a/ --prefix --rev 1", "watch --prefix a/ --rev 1", "watch --prefix --rev 1"] {
+        let mut watch = cluster.command(&line.split(' ').collect::<Vec<_>>());
+        let mut watch = watch.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+        let first = BufReader::new(watch.stdout.take().unwrap()).lines().next();
+        watch.kill().and_then(|()| watch.wait()).unwrap();
+        assert_eq!(first.unwrap().unwrap(), "2 put a/1, x", "{line}");
+    }
 }

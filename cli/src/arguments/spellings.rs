@@ -1,0 +1,265 @@
+//! The spellings of `etcdctl` and `redis-cli`. One that has a clear meaning in Ios is translated before the command
+//! line is parsed. Any other gets an error that names what Ios has in its place.
+//!
+//! A spelling that only renames a command or an option is an alias in its definition, and is not listed here.
+
+use clap::{
+    Command,
+    builder::StyledStr,
+    error::{ContextKind, ContextValue, Error, ErrorKind},
+};
+use std::{
+    ffi::{OsStr, OsString},
+    os::unix::ffi::OsStrExt,
+};
+
+/// Patterns of commands, and the same command in Ios. The first that matches the start of a command counts.
+///
+/// In a pattern, `a|b` matches either word in any case. A word in capitals matches any word but an option, and is
+/// carried over. `PREFIX*` matches a glob that stands for a prefix.
+const TRANSLATIONS: &[(&str, &str)] = &[
+    // Of etcdctl.
+    ("endpoint status", "status"),
+    ("endpoint health", "health"),
+    ("snapshot save", "backup"),
+    ("snapshot status", "backup inspect"),
+    ("lease keep-alive|keep ID --once", "lease refresh ID"),
+    ("lease keep-alive|keep --once", "lease refresh"),
+    ("elect NAME --listen|-l", "leader NAME --watch"),
+    ("elect --listen|-l", "leader --watch"),
+    // Of redis-cli.
+    ("set KEY VALUE nx", "cas --absent KEY VALUE"),
+    ("setnx", "cas --absent"),
+    ("set KEY VALUE keepttl", "put KEY VALUE --lease keep"),
+    ("incrby KEY AMOUNT", "incr KEY AMOUNT"),
+    ("decr KEY", "incr KEY -1"),
+    ("decrby KEY AMOUNT", "incr KEY -AMOUNT"),
+    ("unlink", "delete"),
+    ("keys PREFIX*", "ls --keys-only PREFIX"),
+    ("dbsize", "count"),
+    ("ping", "health"),
+    ("info", "status"),
+    // Of the interactive client.
+    ("update", "put"),
+    ("print", "ls"),
+];
+
+const NO_USERS: &str = "Ios has no users, roles or passwords: whoever reaches its ports may read and write";
+const USE_ENDPOINTS: &str = "to name a member: ios --endpoints HOST:PORT COMMAND";
+const USE_PREFIX: &str = "to delete several keys: ios delete --prefix PREFIX, or ios txn 'delete A; delete B'";
+
+/// Patterns of commands that Ios lacks, and what to do instead. They count only if no translation matches.
+const ADVICE: &[(&str, &str)] = &[
+    // Of etcdctl.
+    ("alarm", "an alarm ends by itself with its cause. To see all problems and their remedies: ios doctor"),
+    ("auth|user|role|acl", NO_USERS),
+    ("check", "to measure a cluster: ios bench run. To check it: ios doctor"),
+    ("defrag", "Ios needs no defragmentation. To forget old revisions: ios compact REVISION"),
+    ("endpoint hashkv", "members compare their states by themselves. To see whether all is well: ios doctor"),
+    ("endpoint", "use ios status, or ios health"),
+    ("make-mirror", "to copy a running etcd and follow its changes: ios import --etcd http://HOST:PORT"),
+    ("member promote", "to give a vote to a member that has joined: ios member add ID"),
+    ("member update", "to change the addresses of a member: ios member move ID --peer HOST:PORT"),
+    // The ids that etcdctl prints are not those of Ios, so a number could mean either of two members.
+    ("move-leader", "name the new leader as ios status prints it: ios transfer --to n2"),
+    ("snapshot restore", "for each member: ios restore FILE --id ID --config ios.toml --data DIRECTORY"),
+    ("snapshot|save|bgsave", "to save the state: ios backup FILE"),
+    // Of redis-cli.
+    ("mget", "to read several keys at once: ios txn 'get A; get B'"),
+    ("mset|msetnx", "to write several keys at once: ios txn 'put A 1; put B 2'"),
+    ("getset|getdel", "to read a key and change it at once: ios txn 'get KEY; put KEY VALUE'"),
+    ("multi|exec|discard|eval", "a transaction is one line: ios txn 'if version(A) = 0 then put A 1 else get A'"),
+    ("append|rename|copy", "read the value with ios get KEY, then write it with ios put or ios cas"),
+    ("incrby|decr|decrby", "to add a number, which may be negative: ios incr KEY N"),
+    ("keys|scan", "Ios finds keys by their prefix: ios ls PREFIX --keys-only"),
+    ("expire|pexpire|expireat", "a key ends with its lease: ios put KEY VALUE --lease $(ios lease grant 60s)"),
+    ("ttl|pttl", "ios get KEY -o json names the lease of a key, and ios lease show ID prints its time"),
+    ("persist", "a key that is written without a lease stays: ios put KEY VALUE"),
+    ("flushall|flushdb", "to delete all keys: ios delete --all"),
+    ("subscribe|psubscribe|monitor|publish", "ios watch PREFIX prints the changes that ios put KEY VALUE makes"),
+    ("strlen", "use ios get KEY --raw | wc -c"),
+    (
+        "type|select|hset|hget|hgetall|hdel|sadd|srem|smembers|zadd|zrange",
+        "Ios has one space of keys with plain values. Group them by a prefix: ios put user/name Ada; ios ls user/",
+    ),
+    ("lpush|rpush|lpop|rpop|lrange", "for a queue: ios put jobs/ VALUE --sequential; ios ls jobs/ --limit 1"),
+    ("config get|set", "use ios config show for a file, and ios cluster show or ios cluster set for the cluster"),
+    ("cluster info|nodes", "use ios status, or ios member ls"),
+    ("shutdown", "a member stops cleanly on SIGTERM, for example by systemctl stop ios"),
+];
+
+/// Commands, one of their options in `etcdctl`, and the same in Ios. Without one, Ios does that anyway.
+const OPTION_TRANSLATIONS: &[(&str, &str, Option<&str>)] = &[
+    ("put", "--ignore-lease", Some("--lease=keep")),
+    // As an alias, it would be suggested for words that are only data, such as `--content`.
+    (ANY, "--consistency", Some("--read")),
+    (ANY, "--consistency=l", Some("--read=leader")),
+    (ANY, "--consistency=s", Some("--read=stale")),
+    ("lease", "--keys", None),
+    ("status|health", "--cluster", None),
+    (ANY, "--debug", Some("--log=debug")),
+];
+
+/// Commands, options that they lack, and what to do instead.
+const OPTION_ADVICE: &[(&str, &str, &str)] = &[
+    ("get|ls", "--order|--sort-by", "Ios lists in the order of the keys. To sort otherwise: ios ls -o json | jq"),
+    ("put", "--prev-kv", "to see the previous value: ios txn 'get KEY; put KEY VALUE'"),
+    ("put", "--ignore-value", "give the value again: ios put KEY VALUE --lease ID"),
+    ("delete", "--prev-kv", "to see the previous value: ios txn 'get KEY; delete KEY'"),
+    ("delete", "--from-key|--range", USE_PREFIX),
+    ("watch", "--prev-kv", "ios watch PREFIX -o json prints the previous entry with each change"),
+    ("watch", "--progress-notify|--interactive|-i", "ios watch PREFIX prints changes only, each with its revision"),
+    ("txn", "--interactive|-i", TXN_USAGE),
+    ("compact", "--physical", "members free the space by themselves, soon after: ios compact REVISION"),
+    ("member", "--peer-urls|--learner", "start it with ios serve --id ID --join HOST:PORT, then: ios member add ID"),
+    (ANY, "--hex", "-o json prints keys and values in hexadecimal if they are not UTF-8"),
+    (ANY, "--dial-timeout|--keepalive-time|--keepalive-timeout", "--timeout TIME limits the whole wait"),
+    (ANY, "--user|--password|--pass|-a", NO_USERS),
+    (
+        ANY,
+        "--cacert|--cert|--key|--tls|--insecure-transport|--insecure-skip-tls-verify",
+        "ios uses the native port, which has no TLS. The port for clients of etcd may have it: use etcdctl there",
+    ),
+    (ANY, "--discovery-srv|--discovery-srv-name|--insecure-discovery|-d|-p|-u", USE_ENDPOINTS),
+    (ANY, "--scan|--pattern", "to list keys: ios ls PREFIX --keys-only"),
+];
+
+const TXN_USAGE: &str = "the transaction is one argument: ios txn 'if version(A) = 0 then put A 1 else get A'";
+
+/// Commands that take other arguments elsewhere, and advice for when they get too many or too few.
+const ARGUMENT_ADVICE: &[(&str, &str)] = &[
+    ("put", "put a value with spaces in quotes. To read it from standard input: ios put KEY --file -"),
+    ("delete", USE_PREFIX),
+    ("exists", "to test several keys: ios txn 'exists A; exists B'"),
+    ("watch", "to run a command after changes: ios watch PREFIX --exec 'COMMAND'"),
+    ("txn", TXN_USAGE),
+    ("lock", "the lock is held while a command runs: ios lock NAME -- COMMAND"),
+    ("elect", "a candidate leads while a command runs: ios elect NAME VALUE -- COMMAND"),
+];
+
+/// In place of the names of commands: every command.
+const ANY: &str = "*";
+
+/// Whether `word` is one of `choices`, which `|` separates.
+fn is_among(word: &[u8], choices: &str) -> bool {
+    choices.split('|').any(|choice| choice.as_bytes().eq_ignore_ascii_case(word))
+}
+
+fn applies_to(command: &str, commands: &str) -> bool {
+    commands == ANY || is_among(command.as_bytes(), commands)
+}
+
+/// If `words` begin with the pattern: its placeholders, each with the text that it stands for.
+fn matches<'w>(pattern: &'static str, words: &'w [OsString]) -> Option<Vec<(&'static str, &'w [u8])>> {
+    let (mut words, mut found) = (words.iter().map(|word| word.as_bytes()), Vec::new());
+    for part in pattern.split(' ') {
+        let word = words.next()?;
+        if !part.starts_with(char::is_uppercase) {
+            is_among(word, part).then_some(())?;
+        } else if word.starts_with(b"-") {
+            return None;
+        } else if let Some(name) = part.strip_suffix('*') {
+            let prefix = word.strip_suffix(b"*").filter(|prefix| !prefix.iter().any(|byte| b"*?[\\".contains(byte)))?;
+            found.push((name, prefix));
+        } else {
+            found.push((part, word));
+        }
+    }
+    Some(found)
+}
+
+/// A word of a translation, with its placeholder replaced.
+fn fill(word: &str, found: &[(&str, &[u8])]) -> OsString {
+    let filled = found.iter().find_map(|(name, text)| {
+        let (before, after) = word.split_once(name)?;
+        Some(OsStr::from_bytes(&[before.as_bytes(), text, after.as_bytes()].concat()).to_owned())
+    });
+    filled.unwrap_or_else(|| word.into())
+}
+
+/// The position of the first word that is neither a global option nor the value of one.
+fn command_position(root: &Command, line: &[OsString]) -> usize {
+    let takes_value = |word: &str| {
+        root.get_arguments().filter(|option| option.get_action().takes_values()).any(|option| {
+            let mut longs = option.get_long().into_iter().chain(option.get_all_aliases().unwrap_or_default());
+            let mut shorts = option.get_short().into_iter().chain(option.get_all_short_aliases().unwrap_or_default());
+            longs.any(|long| word == format!("--{long}")) || shorts.any(|short| word == format!("-{short}"))
+        })
+    };
+    let mut position = 1;
+    while let Some(word) = line.get(position).filter(|word| word.as_bytes().starts_with(b"-") && *word != "--") {
+        position += if takes_value(&word.to_string_lossy()) { 2 } else { 1 };
+    }
+    position.min(line.len())
+}
+
+/// The name of the command on a translated line; empty if it has none.
+fn command_name<'c>(root: &'c Command, line: &[OsString]) -> &'c str {
+    line.get(command_position(root, line)).and_then(|word| root.find_subcommand(word)).map_or("", Command::get_name)
+}
+
+/// Whether a word begins a command that is translated, or that has advice.
+pub fn is_listed(word: &[u8]) -> bool {
+    TRANSLATIONS.iter().chain(ADVICE).any(|(pattern, _)| is_among(word, pattern.split(' ').next().unwrap_or_default()))
+}
+
+/// The command line in the spelling of Ios, or advice for a command that Ios lacks.
+pub fn translate(root: &Command, line: &[OsString]) -> Result<Vec<OsString>, String> {
+    let (mut line, position) = (line.to_vec(), command_position(root, line));
+    let Some(first) = line.get(position) else { return Ok(line) };
+    let own = root.find_subcommand(first.to_ascii_lowercase());
+    // `-h HOST` of redis-cli would print the help, and exit with 0.
+    if own.is_none() && line[position - 1] == "-h" {
+        return Err(format!("-h prints the help; {USE_ENDPOINTS}"));
+    }
+    let words = &line[position..];
+    let translation = TRANSLATIONS.iter().find_map(|(pattern, same)| {
+        let found = matches(pattern, words)?;
+        Some((pattern.split(' ').count(), same.split(' ').map(|word| fill(word, &found)).collect::<Vec<_>>()))
+    });
+    if let Some((length, same)) = translation {
+        line.splice(position..position + length, same);
+    } else if let Some((pattern, advice)) = ADVICE.iter().find(|(pattern, _)| matches(pattern, words).is_some()) {
+        let typed = words[..pattern.split(' ').count()].join(OsStr::new(" "));
+        return Err(format!("Ios has no '{}' in this form\n\n  tip: {advice}", typed.display()));
+    } else if own.is_some() {
+        line[position].make_ascii_lowercase();
+    }
+    let command = command_name(root, &line);
+    let data = line.split_off(line.iter().position(|word| word == "--").unwrap_or(line.len()));
+    let option = |word: OsString| {
+        let listed = OPTION_TRANSLATIONS.iter().find(|(of, option, _)| applies_to(command, of) && word == *option);
+        listed.map_or(Some(word), |(_, _, same)| same.map(OsString::from))
+    };
+    Ok(line.into_iter().filter_map(option).chain(data).collect())
+}
+
+/// Adds advice to the error for a translated line, if the line looks like one for `etcdctl` or `redis-cli`.
+pub fn with_advice(root: &Command, line: &[OsString], mut error: Error) -> Error {
+    let command = command_name(root, line);
+    let mut tips = match error.get(ContextKind::Suggested) {
+        Some(ContextValue::StyledStrs(tips)) => tips.clone(),
+        _ => Vec::new(),
+    };
+    let advice = match (error.kind(), error.get(ContextKind::InvalidArg)) {
+        (ErrorKind::UnknownArgument, Some(ContextValue::String(option))) if option.starts_with('-') => {
+            let is_it = |of, options| applies_to(command, of) && is_among(option.as_bytes(), options);
+            let Some((_, _, advice)) = OPTION_ADVICE.iter().find(|(of, options, _)| is_it(of, options)) else {
+                return error;
+            };
+            // It is no typing error, so guesses would mislead.
+            tips.clear();
+            error.remove(ContextKind::SuggestedArg);
+            Some(advice)
+        }
+        (ErrorKind::UnknownArgument | ErrorKind::MissingRequiredArgument, _) => {
+            ARGUMENT_ADVICE.iter().find(|(of, _)| *of == command).map(|(_, advice)| advice)
+        }
+        _ => None,
+    };
+    if let Some(advice) = advice {
+        tips.push(StyledStr::from(*advice));
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(tips));
+    }
+    error
+}
