@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use std::{
     fs::File,
     io::Write,
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Ipv6Addr, SocketAddr},
     path::{Path, PathBuf},
 };
 
@@ -45,21 +45,37 @@ pub enum Config {
     },
     /// Print an example configuration for a new cluster
     #[command(before_help = "Examples:\n  ios config example > ios.toml\n  \
-                             ios config example -n 5 --preset fpaxos --host 10.0.0.7 > ios.toml")]
+                             ios config example -n 5 --preset fpaxos > ios.toml\n  \
+                             ios config example --host 10.0.0.1,10.0.0.2,10.0.0.3 > ios.toml")]
     Example(Example),
 }
 
 #[derive(Args, Clone, Debug)]
 pub struct Example {
-    /// Number of members
-    #[arg(short, long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=10))]
-    pub nodes: u8,
+    /// Number of members [default: one for each of several hosts, or else 3]
+    #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=NODES_MAX as i64))]
+    pub nodes: Option<u8>,
     /// How the members replicate requests
     #[arg(long, value_enum, default_value_t = Preset::Simple)]
     pub preset: Preset,
-    /// Host name or IP address of all members; edit the file if they are on several machines
-    #[arg(long, value_name = "HOST", default_value = "127.0.0.1")]
-    pub host: String,
+    /// Host name or IP address of each member, or one for all of them
+    #[arg(long = "host", alias = "hosts", value_name = "HOST,...", value_delimiter = ',', value_parser = host)]
+    #[arg(default_value = "127.0.0.1")]
+    pub hosts: Vec<String>,
+}
+
+/// The most members of an example. On one host, more would run out of the default ports.
+const NODES_MAX: usize = 10;
+
+/// Parses a host into the form that it has before a port.
+fn host(text: &str) -> Result<String, String> {
+    let text = text.trim();
+    let is_name = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
+    match text.trim_matches(['[', ']']).parse::<Ipv6Addr>() {
+        Ok(address) => Ok(format!("[{address}]")),
+        Err(_) if is_name => Ok(text.to_owned()),
+        Err(_) => Err("a host is a name or an IP address, without a scheme or a port".to_owned()),
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
@@ -78,7 +94,7 @@ pub fn run(global: &Global, config: &Config) -> Result<Exit, Failure> {
         Config::Check { file } => check(global, file.as_ref()),
         Config::Convert { file, to } => convert(file, to.as_deref()),
         Config::Example(example) => {
-            let text = example.text();
+            let text = example.text()?;
             ClusterFile::parse("the example", &text).map_err(Failure::from)?;
             data(text.as_bytes()).map(|()| Exit::Ok)
         }
@@ -197,12 +213,27 @@ fn warnings(file: &ClusterFile) -> Vec<String> {
 }
 
 impl Example {
-    fn text(&self) -> String {
-        let Self { nodes, preset, host } = self;
-        let (quorum, thrifty, delegate, participant) = match preset {
+    /// The host of each member.
+    fn hosts(&self) -> Result<Vec<&String>, Failure> {
+        let count = self.hosts.len();
+        let why = match (&self.hosts[..], self.nodes) {
+            ([host], nodes) => return Ok(vec![host; nodes.unwrap_or(3).into()]),
+            _ if count > NODES_MAX => format!("--host names {count} hosts, but an example has at most {NODES_MAX}"),
+            (_, Some(nodes)) if usize::from(nodes) != count => {
+                format!("--host names {count} hosts for {nodes} members; name one for each, or leave out -n")
+            }
+            (hosts, _) => return Ok(hosts.iter().collect()),
+        };
+        Err(Failure::new(Exit::Usage, why))
+    }
+
+    fn text(&self) -> Result<String, Failure> {
+        let hosts = self.hosts()?;
+        let nodes = hosts.len();
+        let (quorum, thrifty, delegate, participant) = match self.preset {
             Preset::Simple => ("majority".to_owned(), Thrifty::Auto, "none", "redirect"),
             Preset::Delegated => ("majority".to_owned(), Thrifty::Auto, "forwarder", "forward"),
-            Preset::Fpaxos => (format!("fixed:{}", 2.min(*nodes)), Thrifty::On, "none", "redirect"),
+            Preset::Fpaxos => (format!("fixed:{}", 2.min(nodes)), Thrifty::On, "none", "redirect"),
         };
         let mut text = format!(
             "# One file for all members. Missing settings have their defaults; `ios config show` prints all settings.\n\
@@ -215,14 +246,15 @@ impl Example {
              delegate = \"{delegate}\"\n\
              participant = \"{participant}\"\n"
         );
-        for id in 0..u16::from(*nodes) {
-            let (peer, client, http) = (PEER_PORT + id, CLIENT_PORT + id, HTTP_PORT + id);
+        for (id, host) in hosts.iter().enumerate() {
+            let before = hosts[..id].iter().filter(|other| *other == host).count() as u16;
+            let (peer, client, http) = (PEER_PORT + before, CLIENT_PORT + before, HTTP_PORT + before);
             text += &format!(
                 "\n[[member]]\nid = {id}\npeer = \"{host}:{peer}\"\nclient = \"{host}:{client}\"\n\
                  http = \"{host}:{http}\"\n"
             );
         }
-        text
+        Ok(text)
     }
 }
 
@@ -230,9 +262,12 @@ impl Example {
 mod tests {
     use super::*;
 
+    fn text(nodes: u8, preset: Preset) -> String {
+        Example { nodes: Some(nodes), preset, hosts: vec!["127.0.0.1".to_owned()] }.text().unwrap()
+    }
+
     fn example(nodes: u8, preset: Preset) -> ClusterFile {
-        let text = Example { nodes, preset, host: "127.0.0.1".to_owned() }.text();
-        ClusterFile::parse("example", &text).unwrap()
+        ClusterFile::parse("example", &text(nodes, preset)).unwrap()
     }
 
     #[test]
@@ -256,8 +291,7 @@ mod tests {
 
     #[test]
     fn the_shown_configuration_can_be_parsed_again() {
-        let text = Example { nodes: 3, preset: Preset::Delegated, host: "127.0.0.1".to_owned() }.text()
-            + "[unsafe]\npersistence = \"none\"\n";
+        let text = text(3, Preset::Delegated) + "[unsafe]\npersistence = \"none\"\n";
         let variables = [("IOS_NODE_MAX_BATCH", "7"), ("IOS_CLUSTER_QUORUM", "all-in"), ("IOS_LOG", "info")];
         let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned()));
         let (file, settings) = ClusterFile::parse_with("x.toml", &text, &variables).unwrap();
@@ -299,11 +333,7 @@ mod tests {
     fn variables_out_of_range_are_reported_and_numbers_may_be_text() {
         let read = |name: &str, value: &str| {
             let variables = [(name.to_owned(), value.to_owned())];
-            ClusterFile::parse_with(
-                "x.toml",
-                &Example { nodes: 3, preset: Preset::Simple, host: "h".into() }.text(),
-                &variables,
-            )
+            ClusterFile::parse_with("x.toml", &text(3, Preset::Simple), &variables)
         };
         for (name, value) in
             [("IOS_CLUSTER_QUORUM", "fixed:9"), ("IOS_NODE_MAX_BATCH", "0"), ("IOS_CLUSTER_WINDOW", "0")]

@@ -114,3 +114,24 @@ fn converting_never_overwrites_a_file() {
     assert_eq!((refused.status.code(), refused.stdout.len()), (Some(2), 0));
     assert!(String::from_utf8_lossy(&refused.stderr).contains("server.conf:4: PersistenceMode in [unsafe] must be"));
 }
+
+#[test]
+fn an_example_has_a_member_on_each_host() {
+    let example = |line: &str| {
+        let mut command = Command::new(IOS);
+        clean(&mut command);
+        let output = command.args(["config", "example"]).args(line.split(' ')).output().unwrap();
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        if !output.status.success() {
+            return text;
+        }
+        text.lines().filter_map(|line| line.strip_prefix("peer = ")).collect::<String>().replace('"', " ")
+    };
+    assert_eq!(example("--host a,b,c"), " a:8090  b:8090  c:8090 ");
+    assert_eq!(example("--host a,::1 --host a -n 3"), " a:8090  [::1]:8090  a:8091 ");
+    assert_eq!(example("--host a -n 2"), " a:8090  a:8091 ");
+    assert!(example("--host a,b -n 3").contains("2 hosts for 3 members"));
+    for wrong in ["--host a:8090,b", "--host a,,b", "--host http://a"] {
+        assert!(example(wrong).contains("without a scheme or a port"), "{wrong}");
+    }
+}
