@@ -105,6 +105,7 @@ impl Arguments {
         arguments.global.output = Some(format);
         let why = match &arguments.command {
             Some(Command::Kv(KvCommand::Get { raw: true, .. })) => "--raw prints the bytes of the value only",
+            Some(Command::Kv(KvCommand::Export { .. })) if format == Format::Json => return Ok(arguments),
             Some(command) if command.has_formats() => return Ok(arguments),
             None | Some(Command::Repl(_)) => {
                 "the interactive client has one format; use a single command, such as: ios get KEY --output json"
@@ -325,16 +326,12 @@ impl Command {
 
     /// Whether `--output` applies to it.
     fn has_formats(&self) -> bool {
-        use Command::{Claim, Completion, Dev, Init, Recover, Repl, Restore, Serve};
-        let prints_files = matches!(
-            self,
-            Command::Config(Config::Convert { .. } | Config::Example(_)) | Command::Kv(KvCommand::Export { .. })
-        );
-        !prints_files
-            && !matches!(
-                self,
-                Claim(_) | Init(_) | Recover(_) | Restore(_) | Serve(_) | Dev(_) | Repl(_) | Completion { .. }
-            )
+        use Command::{Claim, Completion, Dev, Init, Kv, Repl, Restore, Serve};
+        match self {
+            Claim(command) => matches!(command, ClaimCommand::Leader { .. }),
+            Command::Config(Config::Convert { .. } | Config::Example(_)) | Kv(KvCommand::Export { .. }) => false,
+            _ => !matches!(self, Init(_) | Restore(_) | Serve(_) | Dev(_) | Repl(_) | Completion { .. }),
+        }
     }
 }
 

@@ -1,13 +1,14 @@
 //! `ios lock`, `ios elect`, `ios semaphore`: run a command while something is held. `ios leader` shows who leads.
 
 pub mod arguments;
+mod election;
 mod guard;
 
 use crate::{
     arguments::Global,
     connection::{check_ports, client_options, endpoints},
     exit::{Exit, Failure},
-    output::{data, notice},
+    output::notice,
 };
 use arguments::{ClaimCommand, Run};
 use guard::GuardedCommand;
@@ -216,14 +217,7 @@ fn leader(global: &Global, name: &[u8], watch: bool) -> Result<Exit, Failure> {
             false => reports.recv_timeout(until(clock.now(), limit)).ok(),
         };
         let exit = match report {
-            Some(Report::Leader(Some(leader))) => {
-                data(&[&leader.value[..], b"\n"].concat())?;
-                Exit::Ok
-            }
-            Some(Report::Leader(None)) => {
-                notice("there is no leader");
-                Exit::False
-            }
+            Some(Report::Leader(leader)) => election::print(global, name, leader.as_ref())?,
             Some(Report::Ended(End::Failed(why))) => return Err(Failure::new(Exit::Error, why)),
             Some(Report::Repeating { why }) => {
                 trouble = why;

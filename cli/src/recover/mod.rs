@@ -9,12 +9,12 @@ pub mod advice;
 pub mod arguments;
 
 use crate::{
-    arguments::Global,
+    arguments::{Format, Global},
     backup::file,
     connection,
     exit::{Exit, Failure},
     members::{self, leader_of},
-    output::{columns, data, notice},
+    output::{columns, data, line, notice},
     serve::{application, write_for_owner},
     shell_commands::{absolute_text, program, quoted},
 };
@@ -30,14 +30,20 @@ use runtime::{
     directory::Directory,
     server::{self, ServerError},
 };
+use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 
 pub fn run(global: &Global, command: &Recover) -> Result<Exit, Failure> {
     match command {
         Recover::Seal { data } => seal(global, data),
+        Recover::Show { data } if is_json(global) => line(Disks::read(global, data)?.json()).map(|()| Exit::Ok),
         Recover::Show { data } => Disks::read(global, data)?.print().map(|()| Exit::Ok),
         Recover::Build(build) => self::build(global, build),
     }
+}
+
+fn is_json(global: &Global) -> bool {
+    global.output == Some(Format::Json)
 }
 
 // ---- Sealing.
@@ -58,7 +64,10 @@ fn seal(global: &Global, path: &Path) -> Result<Exit, Failure> {
         return Err(Failure::new(Exit::NotDone, message));
     }
     write_for_owner(path, || server::seal(path)).map_err(Failure::server)?;
-    data(format!("{node} is sealed: it never votes again\n").as_bytes())?;
+    match is_json(global) {
+        true => line(json!({ "id": node.0, "sealed": true }))?,
+        false => line(format_args!("{node} is sealed: it never votes again"))?,
+    }
     notice("when the disks of all members that are left are sealed, name them all in one command:");
     notice(format_args!("  {}", build_command(global, &[path.to_owned()], Path::new("recovered.ios"))));
     Ok(Exit::Ok)
@@ -103,6 +112,8 @@ fn build_command(global: &Global, disks: &[PathBuf], to: &Path) -> String {
 struct Disks {
     /// A row of the table for each.
     rows: Vec<Vec<String>>,
+    /// The same as JSON.
+    objects: Vec<Value>,
     recovery: Recovery<Application>,
     cluster: ClusterId,
     first: NodeId,
@@ -117,7 +128,7 @@ impl Disks {
     fn read(global: &Global, paths: &[PathBuf]) -> Result<Self, Failure> {
         let config = connection::file(global)?;
         let mut recovery = Recovery::default();
-        let (mut rows, mut nodes, mut last_written) = (Vec::new(), Vec::new(), None);
+        let (mut rows, mut objects, mut nodes, mut last_written) = (Vec::new(), Vec::new(), Vec::new(), None);
         for path in paths {
             let mut directory = open(path)?;
             let genesis = directory.genesis(&config.configuration);
@@ -132,6 +143,10 @@ impl Disks {
             check_listed(global, &remains.identity)?;
             let written = remains.written.or_else(|| directory.last_written().filter(|_| !remains.is_sealed));
             rows.push(row(path, &remains, written));
+            objects.push(json!({
+                "id": remains.identity.node.0, "sealed": remains.is_sealed, "committed": remains.commit_index().0,
+                "last": remains.last().0, "written": written.map(utc), "directory": path.display().to_string(),
+            }));
             nodes.push(remains.identity.node);
             last_written = last_written.max(written);
             recovery.add(remains).map_err(|error| Failure::new(Exit::Usage, error.to_string()))?;
@@ -139,12 +154,17 @@ impl Disks {
         while recovery.execute_next().is_some() {}
         let (missing, is_whole) = (recovery.missing(), recovery.is_whole());
         let cluster = recovery.cluster().expect("at least one disk was added");
-        Ok(Self { rows, recovery, cluster, first: nodes[0], missing, is_whole, written: last_written })
+        Ok(Self { rows, objects, recovery, cluster, first: nodes[0], missing, is_whole, written: last_written })
     }
 
     fn print(&self) -> Result<(), Failure> {
         let table = columns(&["MEMBER", "SEALED", "COMMITTED", "LAST", "WRITTEN", "DIRECTORY"], &self.rows);
         data(format!("{table}{}\n", self.verdict()).as_bytes())
+    }
+
+    fn json(&self) -> Value {
+        let missing: Vec<u8> = self.missing.iter().map(|node| node.0).collect();
+        json!({ "disks": self.objects, "complete": self.is_whole, "missing": missing, "verdict": self.verdict() })
     }
 
     fn verdict(&self) -> String {
@@ -186,7 +206,10 @@ fn names(nodes: NodeSet) -> String {
 fn build(global: &Global, arguments: &Build) -> Result<Exit, Failure> {
     let Build { data: paths, to, accept_loss, dead } = arguments;
     let mut disks = Disks::read(global, paths)?;
-    disks.print()?;
+    let mut report = disks.json();
+    if !is_json(global) {
+        disks.print()?;
+    }
     if !disks.is_whole {
         let dead: NodeSet = dead.iter().copied().collect();
         if !accept_loss || !disks.missing.difference(dead).is_empty() {
@@ -206,7 +229,11 @@ fn build(global: &Global, arguments: &Build) -> Result<Exit, Failure> {
         Failure::new(Exit::NotDone, format!("nothing was written: {error}. To seal it: {command}"))
     })?;
     let Head { revision, index, .. } = file::write(to, (disks.cluster, disks.first), &mut state, &history)?;
-    data(format!("{}: revision {revision}, index {index}\n", to.display()).as_bytes())?;
+    report["file"] = json!({ "path": to.display().to_string(), "revision": revision.0, "index": index.0 });
+    match is_json(global) {
+        true => line(report)?,
+        false => line(format_args!("{}: revision {revision}, index {index}", to.display()))?,
+    }
     notice("found the new cluster with this file: for each of its members, on its machine, with an empty directory:");
     let text = |path: &Path| quoted(&absolute_text(path).unwrap_or_else(|| path.display().to_string()));
     for member in connection::file(global)?.members {

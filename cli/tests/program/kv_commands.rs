@@ -257,3 +257,23 @@ fn a_prefix_is_given_as_in_etcdctl_or_as_a_value_and_an_empty_one_deletes_nothin
         assert_eq!(first.unwrap().unwrap(), "2 put a/1, x", "{line}");
     }
 }
+
+#[test]
+fn leader_export_and_recover_print_json() {
+    let mut cluster = single();
+    let json = |text: &str| serde_json::from_str::<serde_json::Value>(text.lines().next().unwrap()).unwrap();
+    let nobody = run(&cluster, &["leader", "e", "-o", "json"], b"");
+    assert_eq!(nobody.status.code(), Some(3));
+    assert_eq!(json(str::from_utf8(&nobody.stdout).unwrap())["found"], false);
+    cluster.ios(&["put", "e/1", "me", "--lease", cluster.ios(&["lease", "grant", "1h"]).trim()]);
+    let leader = json(&cluster.ios(&["leader", "e", "-o", "json"]));
+    assert!(leader["value"] == "me" && leader["key"] == "e/1" && leader["token"].is_u64(), "{leader}");
+    assert!(cluster.ios(&["leader", "e", "-o", "table"]).starts_with("VALUE  KEY  TOKEN\nme "));
+    assert!(json(&cluster.ios(&["export", "-o", "json"])).is_object());
+    cluster.kill(0);
+    let [data, to] = [cluster.data(0), cluster.root.path().join("new")].map(|path| path.display().to_string());
+    assert_eq!(json(&cluster.ios(&["recover", "seal", &data, "--json"]))["sealed"], true);
+    let shown = json(&cluster.ios(&["recover", "show", &data, "--json"]));
+    assert!(shown["complete"] == true && shown["disks"][0]["id"] == 0, "{shown}");
+    assert_eq!(json(&cluster.ios(&["recover", "build", &data, "--to", &to, "--json"]))["file"]["path"], to);
+}

@@ -1,0 +1,38 @@
+//! The answer of `ios leader`, in each format.
+
+use crate::{
+    arguments::{Format, Global},
+    exit::{Exit, Failure},
+    output::{columns, data, field, line, notice},
+};
+use ios_core::client::recipes::Leader;
+use ios_gateway::export::insert_bytes;
+use serde_json::{Map, Value};
+
+/// Prints who leads the election `name`, and returns the exit code.
+pub fn print(global: &Global, name: &[u8], leader: Option<&Leader>) -> Result<Exit, Failure> {
+    match (global.output.unwrap_or(Format::Simple), leader) {
+        (Format::Json, _) => line(json(name, leader))?,
+        (_, None) => notice("there is no leader"),
+        (Format::Simple, Some(leader)) => data(&[&*field(&leader.value), b"\n"].concat())?,
+        (Format::Table | Format::Wide, Some(Leader { fence, value })) => {
+            let text = |bytes| String::from_utf8_lossy(&field(bytes)).into_owned();
+            let row = vec![text(value), text(&fence.key), fence.token.to_string()];
+            data(columns(&["VALUE", "KEY", "TOKEN"], &[row]).as_bytes())?;
+        }
+    }
+    Ok(if leader.is_some() { Exit::Ok } else { Exit::False })
+}
+
+fn json(name: &[u8], leader: Option<&Leader>) -> Value {
+    let mut object = Map::new();
+    object.insert("operation".to_owned(), "leader".into());
+    insert_bytes(&mut object, "name", name);
+    object.insert("found".to_owned(), leader.is_some().into());
+    if let Some(Leader { fence, value }) = leader {
+        insert_bytes(&mut object, "value", value);
+        insert_bytes(&mut object, "key", &fence.key);
+        object.insert("token".to_owned(), fence.token.0.into());
+    }
+    Value::Object(object)
+}
