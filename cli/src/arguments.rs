@@ -219,8 +219,8 @@ pub enum Command {
     Chaos(Chaos),
     /// Open the interactive client
     ///
-    /// On a terminal, `help` lists the commands. In a pipe, each line is one request and gets one answer. A line that
-    /// fails does not stop the rest; the exit code is that of the worst line.
+    /// On a terminal, `help` lists the commands, and Tab completes commands and keys. In a pipe, each line is one
+    /// command and gets one answer. A line that fails does not stop the rest; the exit code is that of the worst line.
     #[command(before_help = "Examples:\n  ios repl\n  printf 'update A 1\\nget A\\n' | ios repl")]
     Repl(Repl),
     #[command(flatten)]

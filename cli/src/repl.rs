@@ -3,29 +3,27 @@
 //! On a terminal it has line editing, history and completion. In a pipe it is a filter: one answer for each command,
 //! without greeting or prompt.
 
+mod completion;
 mod programs;
 
 use crate::{
-    arguments::{Global, Repl},
+    arguments::{Arguments, Global, Repl},
     connection::{self, Connection},
     exit::{Exit, Failure},
     output::{self, data, line},
 };
 use bytes::Bytes;
-use ios_core::service::{
-    Access, Application,
-    application::{UnknownApplication, Verb},
+use clap::CommandFactory;
+use completion::LineHelper;
+use ios_core::{
+    service::{
+        Access, Application,
+        application::{UnknownApplication, Verb},
+    },
+    time::Span,
 };
-use programs::Interrupts;
-use rustyline::{
-    CompletionType, Config, Context, Editor, Helper,
-    completion::Completer,
-    error::ReadlineError,
-    highlight::Highlighter,
-    hint::{Hinter, HistoryHinter},
-    history::FileHistory,
-    validate::Validator,
-};
+use programs::{Interrupts, Line};
+use rustyline::{CompletionType, Config, Editor, error::ReadlineError, history::FileHistory};
 use std::{
     io::{self, BufRead, IsTerminal, Read},
     path::PathBuf,
@@ -35,6 +33,8 @@ const PROMPT: &str = "Enter command: ";
 const HISTORY: &str = ".ios_history";
 /// Longest line in a pipe, in bytes. This is more than a request can hold.
 const LINE_MAX: u64 = 8 << 20;
+/// Longest wait for each page of keys to complete. The line cannot be edited meanwhile.
+const COMPLETION_TIMEOUT: Span = Span::secs(2);
 
 /// Runs until the input ends. In a pipe the exit code is that of the worst line; on a terminal it does not depend on
 /// the answers.
@@ -73,20 +73,29 @@ enum LineOutcome {
 impl Interpreter<'_> {
     /// Runs the commands of a line and prints their answers.
     fn answer(&mut self, typed: &str) -> Result<LineOutcome, Failure> {
-        match typed.trim() {
-            "" => return Ok(LineOutcome::Done),
-            "exit" | "quit" => return Ok(LineOutcome::End),
-            "help" => return line(self.help()).map(|()| LineOutcome::Done),
-            program if self.programs().is_some() && programs::is_one(program) => {
-                return match programs::run(self.global, &self.interrupts, program)? {
-                    Ok(0) => Ok(LineOutcome::Done),
-                    Ok(_) => Ok(LineOutcome::Failed(Exit::Error)),
-                    Err(invalid) => line(invalid).map(|()| LineOutcome::Failed(Exit::Usage)),
-                };
+        // Ios prints its advice with the name of the program, and people paste it.
+        let typed = typed.strip_prefix("ios ").unwrap_or(typed);
+        let (first, rest) = typed.trim().split_once(' ').unwrap_or((typed.trim(), ""));
+        let parsed = self.application.parse_line(typed);
+        let other = match (first.to_lowercase().as_str(), rest.trim()) {
+            ("", _) => return Ok(LineOutcome::Done),
+            ("exit" | "quit", "") => return Ok(LineOutcome::End),
+            ("help" | "?", "" | "help" | "exit" | "quit") => Some(Line::Help(self.help())),
+            _ if !self.is_store() => None,
+            ("help" | "?", "if") => programs::read("txn --help", false),
+            ("help" | "?", command) => programs::read(&format!("{command} --help"), false),
+            _ => programs::read(typed.trim(), parsed.is_ok()),
+        };
+        match other {
+            Some(Line::Help(text)) => return line(text).map(|()| LineOutcome::Done),
+            Some(Line::Invalid(why)) => return line(why).map(|()| LineOutcome::Failed(Exit::Usage)),
+            Some(Line::Program(program)) => {
+                let exit = program.run(self.global, &self.interrupts)?;
+                return Ok(if exit == Exit::Ok { LineOutcome::Done } else { LineOutcome::Failed(exit) });
             }
-            _ => {}
+            None => {}
         }
-        let (access, request) = match self.application.parse_line(typed) {
+        let (access, request) = match parsed {
             Ok(parsed) => parsed,
             Err(invalid) => return line(invalid).map(|()| LineOutcome::Failed(Exit::Usage)),
         };
@@ -131,31 +140,33 @@ impl Interpreter<'_> {
         }
     }
 
-    /// The commands beside those of the application.
-    fn programs(&self) -> Option<&'static [Verb]> {
-        matches!(self.application, Application::Store(_)).then_some(programs::VERBS)
-    }
-
-    fn verbs(&self) -> impl Iterator<Item = &'static Verb> {
-        self.application.verbs().iter().chain(self.programs().unwrap_or_default())
+    /// Only the store has keys, and the commands of `ios` beside its own.
+    fn is_store(&self) -> bool {
+        matches!(self.application, Application::Store(_))
     }
 
     fn greeting(&self) -> String {
-        format!("Starting Ios client in interactive mode.\n\nThe following commands are available:\n{}", self.help())
+        let more = if self.is_store() { ", `help put` explains one. Tab completes keys too" } else { "" };
+        format!(
+            "Ios {}, interactive client. `exit` ends it.\n`help` lists the commands{more}.",
+            env!("CARGO_PKG_VERSION")
+        )
     }
 
     fn help(&self) -> String {
-        let verbs: String = self.verbs().map(describe).collect();
-        let quotes = match self.application {
-            Application::Store(_) => {
-                "    if version(a) = 0 then put a 1 else get a: commands under conditions\n    \
-                 \"two words\": quotes make one word of anything\n"
-            }
-            Application::Dummy(_) => "",
-        };
-        format!(
-            "{verbs}    a; b; c: several commands as one atomic request\n{quotes}    help, exit: this text, the end\n"
-        )
+        let mut text: String = self.application.verbs().iter().map(describe).collect();
+        text += "    a; b; c: several commands as one atomic request\n";
+        if self.is_store() {
+            text += "    if version(a) = 0 then put a 1 else get a: commands under conditions\n    \
+                     \"two words\": quotes make one word of anything\n\
+                     Every command of ios works too, with its options, on a line of its own. Ctrl-C ends it:\n";
+            let root = Arguments::command();
+            let is_listed = |name: &str| self.application.verbs().iter().any(|verb| verb.name == name);
+            let others: Vec<&str> = completion::subcommands(&root).filter(|name| !is_listed(name)).collect();
+            text.extend(others.chunks(9).map(|names| format!("    {}\n", names.join(", "))));
+            text += "    help [command]: to explain a command and its options\n";
+        }
+        text + "    help, exit: this text, the end\n"
     }
 }
 
@@ -205,8 +216,9 @@ fn on_terminal(interpreter: &mut Interpreter<'_>) -> Result<Exit, Failure> {
     let failed = |error: ReadlineError| Failure::system("use the terminal", error);
     let config = Config::builder().completion_type(CompletionType::List).auto_add_history(true).build();
     let mut editor: Editor<LineHelper, FileHistory> = Editor::with_config(config).map_err(failed)?;
-    let names = interpreter.verbs().map(|verb| verb.name.to_owned()).collect();
-    editor.set_helper(Some(LineHelper { names, hinter: HistoryHinter::new() }));
+    let for_keys = Global { timeout: COMPLETION_TIMEOUT, ..interpreter.global.clone() };
+    let for_keys = interpreter.is_store().then(|| Connection::open(&for_keys)).transpose()?;
+    editor.set_helper(Some(LineHelper::new(&interpreter.application, for_keys)));
     let history = history_file();
     if let Some(history) = &history {
         // Fails on the first use, when there is no history yet.
@@ -235,33 +247,4 @@ fn on_terminal(interpreter: &mut Interpreter<'_>) -> Result<Exit, Failure> {
 
 fn history_file() -> Option<PathBuf> {
     std::env::home_dir().map(|home| home.join(HISTORY))
-}
-
-/// Completes command names, also after a semicolon, and suggests earlier lines.
-struct LineHelper {
-    names: Vec<String>,
-    hinter: HistoryHinter,
-}
-
-impl Helper for LineHelper {}
-impl Highlighter for LineHelper {}
-impl Validator for LineHelper {}
-
-impl Hinter for LineHelper {
-    type Hint = String;
-
-    fn hint(&self, line: &str, position: usize, context: &Context<'_>) -> Option<String> {
-        self.hinter.hint(line, position, context)
-    }
-}
-
-impl Completer for LineHelper {
-    type Candidate = String;
-
-    fn complete(&self, line: &str, position: usize, _: &Context<'_>) -> rustyline::Result<(usize, Vec<String>)> {
-        let start = line[..position].rfind("; ").map_or(0, |separator| separator + 2);
-        let begun = &line[start..position];
-        let names = self.names.iter().filter(|name| name.starts_with(begun)).cloned();
-        Ok((start, names.collect()))
-    }
 }

@@ -1,45 +1,106 @@
-//! Commands of the interactive client that last, such as `watch` and `lock`. Each runs as a process of its own, exactly
-//! as `ios` with the same words would in a shell. Ctrl-C ends it and leads back to the prompt.
+//! The commands of `ios` in the interactive client. A line that is no request of the store, such as `status` or
+//! `watch`, runs as a process of its own, exactly as `ios` with the same words would in a shell. Ctrl-C ends it and
+//! leads back to the prompt.
 
-use crate::{arguments::Global, claims, exit::Failure};
-use ios_core::service::{
-    application::{Invalid, Verb},
-    store::text::words,
+use super::completion::subcommands;
+use crate::{
+    arguments::{Arguments, Command, Global, spellings},
+    claims,
+    exit::{Exit, Failure},
+    kv_commands::arguments::{KvCommand, LeaseCommand},
+};
+use clap::{CommandFactory, error::ErrorKind};
+use ios_core::{
+    service::{
+        application::Invalid,
+        store::text::{self, VERBS},
+    },
+    spelling::nearest,
 };
 use signal_hook::consts::SIGINT;
 use std::{
+    collections::BTreeSet,
     env,
-    ffi::OsStr,
-    os::unix::{ffi::OsStrExt, process::ExitStatusExt},
-    process::{Command, ExitStatus, Stdio},
+    ffi::OsString,
+    os::unix::{ffi::OsStringExt, process::ExitStatusExt},
+    process::{self, ExitStatus, Stdio},
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
 };
 
-pub const VERBS: &[Verb] = &[
-    Verb { name: "lease keep", arguments: "[id]", meaning: "to refresh a lease until Ctrl-C" },
-    Verb { name: "watch", arguments: "[prefix]", meaning: "to show changes as they happen, until Ctrl-C" },
-    Verb { name: "lock", arguments: "[name] -- [command]", meaning: "to run a command while holding a lock" },
-    Verb {
-        name: "semaphore",
-        arguments: "[name] --permits [n] -- [command]",
-        meaning: "to run a command while holding one of n permits",
-    },
-    Verb {
-        name: "elect",
-        arguments: "[name] [value] -- [command]",
-        meaning: "to run a command while being the leader of an election",
-    },
-    Verb { name: "leader", arguments: "[name]", meaning: "to return the value of an election's leader" },
-];
+/// What a line is, if the store's text commands do not decide that.
+pub enum Line {
+    Program(Box<Program>),
+    Help(String),
+    /// The error, ready to be printed.
+    Invalid(String),
+}
 
-/// Whether a line begins with one of these commands.
-pub fn is_one(line: &str) -> bool {
-    let mut words = line.split_whitespace();
-    let first = [words.next(), words.next()];
-    VERBS.iter().any(|verb| verb.name.split(' ').zip(first).all(|(name, word)| word == Some(name)))
+/// A valid command line of `ios`.
+pub struct Program {
+    words: Vec<OsString>,
+    command: Command,
+}
+
+/// Reads a line as a command of `ios`. `None` leaves it to the store. `is_request` tells whether the store accepts it.
+pub fn read(line: &str, is_request: bool) -> Option<Line> {
+    let (first, rest) = line.split_once(' ').unwrap_or((line, ""));
+    let first = first.to_lowercase();
+    // The store would take the option in `delete --all` for a key. `update` takes any words, as in the prototype.
+    let is_foreign = |word: &str| word.starts_with("--") && !text::is_option(first.as_bytes(), word.as_bytes());
+    let foreign: BTreeSet<&[u8]> = rest.split(' ').filter(|word| is_foreign(word)).map(str::as_bytes).collect();
+    // Between quotes, such a word is only a part of another one.
+    let is_whole = |words: Vec<Vec<u8>>| words.iter().any(|word| foreign.contains(&word[..]));
+    let has_option = first != "update" && !foreign.is_empty() && text::words(line).is_ok_and(is_whole);
+    if is_request && !has_option {
+        return None;
+    }
+    let root = Arguments::command();
+    let name = root.find_subcommand(&first).map(clap::Command::get_name);
+    let is_verb = first == "if" || VERBS.iter().any(|verb| verb.name == name.unwrap_or(&first));
+    if !is_verb && name.is_none() && !spellings::is_listed(first.as_bytes()) && !first.starts_with('-') {
+        let near = nearest(&first, subcommands(&root)).map_or(String::new(), |near| format!("did you mean {near}? "));
+        let why = Invalid(format!("there is no {first:?}; {near}`help` lists the commands"));
+        // In a line with several commands, the store's own error says where the mistake is.
+        return (!is_request && !line.contains(';')).then(|| Line::Invalid(why.to_string()));
+    }
+    let words: Vec<OsString> = match text::words(line) {
+        Ok(words) => words.into_iter().map(OsString::from_vec).collect(),
+        Err(invalid) => return (!is_verb && !is_request).then(|| Line::Invalid(invalid.to_string())),
+    };
+    match Arguments::parse_from(&[&["ios".into()], &words[..]].concat(), &[]) {
+        Ok(arguments) => Some(program(words, arguments.command)),
+        Err(help) if !help.use_stderr() => Some(Line::Help(help.to_string().trim_end().to_owned())),
+        Err(_) if is_request || first == "if" => None,
+        // The store explains its own words. For those of other programs, the command line has the better advice.
+        Err(_) if !has_option && VERBS.iter().any(|verb| verb.name == first) => None,
+        Err(error) => Some(Line::Invalid(one_line(&error))),
+    }
+}
+
+fn program(words: Vec<OsString>, command: Option<Command>) -> Line {
+    let invalid = |why: &str| Line::Invalid(Invalid(why.to_owned()).to_string());
+    match command {
+        None | Some(Command::Repl(_)) => invalid("this is the interactive client already"),
+        Some(Command::Kv(KvCommand::Put { file: Some(file), .. })) if file.as_os_str() == "-" => {
+            invalid("standard input holds the commands here; name a file")
+        }
+        Some(command) => Line::Program(Box::new(Program { words, command })),
+    }
+}
+
+/// An error of the command line with its tips, but without the usage: in a pipe, each line gets one answer.
+fn one_line(error: &clap::Error) -> String {
+    if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
+        return Invalid("another word must follow; add --help to list them".to_owned()).to_string();
+    }
+    let text = error.to_string();
+    let parts = text.trim_start_matches("error: ").split("\n\n");
+    let parts = parts.take_while(|part| !part.starts_with("Usage:") && !part.starts_with("For more information"));
+    let parts: Vec<String> = parts.map(|part| part.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
+    Invalid(parts.join("; ")).to_string()
 }
 
 /// Ctrl-C reaches this client and the command that it runs. It ends the client only while no command runs.
@@ -58,31 +119,55 @@ impl Interrupts {
     }
 }
 
-/// Runs a line, and returns its exit code, or why it cannot be understood.
-pub fn run(global: &Global, interrupts: &Interrupts, line: &str) -> Result<Result<i32, Invalid>, Failure> {
-    let words = match words(line) {
-        Ok(words) => words,
-        Err(invalid) => return Ok(Err(invalid)),
-    };
-    let failure = |error| Failure::system("run the command", error);
-    let mut command = Command::new(env::current_exe().map_err(failure)?);
-    if let Some(config) = &global.config {
-        command.arg("--config").arg(config);
+impl Program {
+    /// Runs it for the cluster of the interactive client, unless its own options name another one.
+    pub fn run(&self, global: &Global, interrupts: &Interrupts) -> Result<Exit, Failure> {
+        let failure = |error| Failure::system("run the command", error);
+        let mut command = process::Command::new(env::current_exe().map_err(failure)?);
+        command.args(self.inherited(global)).args(&self.words).stdin(Stdio::null());
+        interrupts.are_deadly.store(false, Ordering::Release);
+        let status = command.status();
+        interrupts.are_deadly.store(true, Ordering::Release);
+        status.map(|status| outcome(&self.command, status)).map_err(failure)
     }
-    if !global.endpoints.is_empty() {
-        command.arg("--endpoints").arg(global.endpoints.join(","));
+
+    /// The global options of the interactive client that the line does not set itself.
+    fn inherited(&self, global: &Global) -> Vec<OsString> {
+        let sets = |names: &[&str]| {
+            let mut options = self.words.iter().take_while(|word| *word != "--").filter_map(|word| word.to_str());
+            options.any(|word| names.contains(&word.split('=').next().unwrap_or_default()))
+        };
+        let endpoints = Some(global.endpoints.join(",")).filter(|endpoints| !endpoints.is_empty());
+        // A transaction that writes would refuse the mode.
+        let reads = self.command.reads() && !matches!(self.command, Command::Kv(KvCommand::Txn { .. }));
+        let all: [(&[&str], Option<OsString>); 6] = [
+            (&["--config"], global.config.clone().map(Into::into)),
+            (&["--endpoints", "--config"], endpoints.map(Into::into)),
+            (&["--timeout", "--command-timeout"], Some(global.timeout.to_string().into())),
+            (&["--read", "--consistency"], global.read.filter(|_| reads).map(|mode| mode.to_string().into())),
+            (&["--before-force"], global.before_force.map(|attempts| attempts.to_string().into())),
+            (&["--log", "--debug"], global.log.clone().map(Into::into)),
+        ];
+        let unset = all.into_iter().filter(|(names, _)| !sets(names));
+        unset.filter_map(|(names, value)| Some([names[0].into(), value?])).flatten().collect()
     }
-    command.arg("--timeout").arg(global.timeout.to_string());
-    command.args(words.iter().map(|word| OsStr::from_bytes(word))).stdin(Stdio::null());
-    interrupts.are_deadly.store(false, Ordering::Release);
-    let status = command.status();
-    interrupts.are_deadly.store(true, Ordering::Release);
-    status.map(|status| Ok(exit_code(status))).map_err(failure)
 }
 
-/// Ctrl-C is the usual end of commands that last, so it counts as success. Other signals do not.
-fn exit_code(status: ExitStatus) -> i32 {
-    if status.signal() == Some(SIGINT) { 0 } else { claims::code(status) }
+/// What the end of a command means for the exit code of a pipe.
+fn outcome(command: &Command, status: ExitStatus) -> Exit {
+    use {Command::Kv, KvCommand::Lease};
+    let lasts = matches!(command, Command::Claim(_) | Kv(KvCommand::Watch(_) | Lease(LeaseCommand::Keep { .. })));
+    let known = [Exit::Usage, Exit::NotDone, Exit::Unknown, Exit::Unreachable, Exit::Unhealthy];
+    match claims::code(status) {
+        0 => Exit::Ok,
+        // Ctrl-C is the usual end of commands that last. Any other command was cut off.
+        _ if lasts && status.signal() == Some(SIGINT) => Exit::Ok,
+        // The code may be that of the command under the lock.
+        _ if matches!(command, Command::Claim(_)) => Exit::Error,
+        // As for requests, "key not found" is an answer and not an error.
+        code if code == Exit::False as i32 => Exit::Ok,
+        code => known.into_iter().find(|exit| *exit as i32 == code).unwrap_or(Exit::Error),
+    }
 }
 
 #[cfg(test)]
@@ -90,9 +175,27 @@ mod tests {
     use super::*;
     use signal_hook::consts::SIGKILL;
 
+    fn program(line: &str) -> Option<Box<Program>> {
+        match read(line, text::parse_line(line).is_ok())? {
+            Line::Program(program) => Some(program),
+            Line::Help(text) | Line::Invalid(text) => panic!("{line}: {text}"),
+        }
+    }
+
     #[test]
-    fn a_killed_command_has_failed_and_one_that_ctrl_c_ended_has_not() {
-        let exit_code = |signal| exit_code(ExitStatus::from_raw(signal));
-        assert_eq!((exit_code(SIGINT), exit_code(SIGKILL)), (0, 128 + SIGKILL));
+    fn a_killed_command_has_failed_and_one_that_lasts_until_ctrl_c_has_not() {
+        let outcome = |line, status| outcome(&program(line).unwrap().command, ExitStatus::from_raw(status));
+        assert_eq!((outcome("watch", SIGINT), outcome("watch", SIGKILL)), (Exit::Ok, Exit::Error));
+        assert_eq!((outcome("backup file", SIGINT), outcome("decr k", 5 << 8)), (Exit::Error, Exit::Unknown));
+    }
+
+    #[test]
+    fn an_option_of_ios_is_not_taken_for_a_key_and_data_not_for_an_option() {
+        for line in ["delete --all", "cas --absent k v", "ls --json", "get k -o json", "put k --file f"] {
+            assert!(program(line).is_some(), "{line}");
+        }
+        for line in ["delete '--all'", "update k --help", "put k --1", "get a --prefix", "put k 'a --help b'"] {
+            assert!(program(line).is_none(), "{line}");
+        }
     }
 }

@@ -35,38 +35,12 @@ const TRANSCRIPT: [(&str, &str); 12] = [
 const SEMICOLON: &str = "Invalid command: the line ends with a semicolon; leave it out, or write \"3;\" with quotes if \
                          that is one word";
 
-const GREETING: &str = "\
-Starting Ios client in interactive mode.
-
-The following commands are available:
-    get [key]: to return the value of a given key
-    exists [key]: to test if a given key is present
-    update [key] [value]: to set the value of a given key, if key already exists then overwrite
-    delete [key]: to remove a key value pair if present
-    count: to return the number of keys
-    print: to return all key value pairs
-    put [key] [value]: the same as update
-    cas [key] [old] [new]: to set the value of a given key to new if it is old
-    incr [key]: to add 1, or the number after the key, to a value that is a number
-    ls [prefix]: to return the pairs whose key has the prefix, or all
-    lease grant [ttl]: to create a lease, such as for 10s, and return its id
-    lease refresh [id]: to start the time of a lease again
-    lease revoke [id]: to end a lease and delete its keys
-    lease show [id]: to return the time that is left, and the keys
-    lease ls: to return the ids of all leases
-    compact [revision]: to forget all states before a revision
-    lease keep [id]: to refresh a lease until Ctrl-C
-    watch [prefix]: to show changes as they happen, until Ctrl-C
-    lock [name] -- [command]: to run a command while holding a lock
-    semaphore [name] --permits [n] -- [command]: to run a command while holding one of n permits
-    elect [name] [value] -- [command]: to run a command while being the leader of an election
-    leader [name]: to return the value of an election's leader
-    a; b; c: several commands as one atomic request
-    if version(a) = 0 then put a 1 else get a: commands under conditions
-    \"two words\": quotes make one word of anything
-    help, exit: this text, the end
-
-";
+const GREETING: &str = concat!(
+    "Ios ",
+    env!("CARGO_PKG_VERSION"),
+    ", interactive client. `exit` ends it.\n\
+     `help` lists the commands, `help put` explains one. Tab completes keys too.\n"
+);
 
 fn single() -> Cluster {
     let cluster = Cluster::start(1, "");
@@ -103,7 +77,7 @@ fn a_failed_line_of_piped_input_changes_the_exit_code() {
         (text(output.stdout), text(output.stderr), output.status.code().unwrap())
     };
     let (said, stderr, code) = run(b"nonsense\n");
-    assert!(said.starts_with("Invalid command: there is no \"nonsense\"; the commands are get,"), "{said}");
+    assert!(said.starts_with("Invalid command: there is no \"nonsense\"; `help` lists"), "{said}");
     assert_eq!((stderr.as_str(), code), ("ios: line 1 failed\n", 2));
     // The next lines run all the same. Empty lines are ignored, and lines may end with CR LF.
     let (said, stderr, code) = run(b"update A\n\r\nupdate A 1\r\nget \xff\nget A\nexit\nupdate A 2\n");
@@ -123,7 +97,7 @@ fn a_failed_line_of_piped_input_changes_the_exit_code() {
 fn the_transcript_in_a_terminal_has_greeting_prompt_and_answers() {
     let cluster = single();
     let mut terminal = Terminal::start(&cluster.command(&[]), cluster.root.path());
-    terminal.expect(&format!("{GREETING}Enter command: "));
+    assert_eq!(screen(&terminal.expect("Enter command: ")), format!("{GREETING}Enter command: "));
     for (line, answer) in TRANSCRIPT {
         terminal.type_in(&format!("{line}\r"));
         terminal.expect(&format!("{line}\n{answer}\nEnter command: "));
@@ -146,6 +120,72 @@ fn the_transcript_in_a_terminal_has_greeting_prompt_and_answers() {
     terminal.type_in("\u{4}");
     assert_eq!(terminal.child.wait().unwrap().code(), Some(0));
     assert!(cluster.root.path().join(".ios_history").exists());
+}
+
+#[test]
+fn every_command_of_ios_works_in_the_interactive_client_and_has_help() {
+    let cluster = single();
+    let run = |line: &str| pipe(&mut cluster.command(&["--timeout", "15s"]), line);
+    for (line, part) in [
+        ("status", "leader"),
+        ("ios member list", "LAST HEARD"),
+        ("--timeout 20s cluster show", "quorum=majority"),
+        ("SET a 1; del b", "OK; OK"),
+        ("decr a", "0"),
+        ("get a -o json", "\"value\":\"0\""),
+        ("get missing -o json", "\"found\":false"),
+        ("cas --absent b 1", "true"),
+        ("keys *", "a\nb\n"),
+        ("delete --all", "2"),
+        ("help put", "--sequential"),
+        ("help update", "--sequential"),
+        ("help lease grant", "<TTL>"),
+        ("help doctor", "Find present and coming problems"),
+        ("ls --help", "--keys-only"),
+        ("help", "doctor"),
+    ] {
+        let (answer, code) = run(line);
+        assert!(answer.contains(part) && code == Some(0), "{line}: {code:?}, {answer}");
+    }
+    // A loaded machine may have findings.
+    assert!(matches!(run("doctor"), (answer, Some(0 | 8)) if !answer.is_empty()));
+    for (line, part) in [
+        ("staus", "did you mean status?"),
+        ("help nonsense", "there is no \"nonsense\""),
+        ("mget a b", "ios txn"),
+        ("DEL a b", "delete A; delete B"),
+        ("get a --sort-by=KEY", "order of the keys"),
+        ("update a", "update takes 2 words"),
+        ("member", "--help"),
+        ("put a --file -", "name a file"),
+        ("repl", "already"),
+    ] {
+        let (answer, code) = run(line);
+        assert!(answer.starts_with("Invalid command: ") && answer.contains(part), "{line}: {answer}");
+        assert_eq!((answer.lines().count(), code), (1, Some(2)), "{line}: {answer}");
+    }
+}
+
+#[test]
+fn the_tab_key_completes_keys_folder_by_folder() {
+    let cluster = single();
+    let many: String = (0..300).map(|number| format!("put conf/many/a{number:03} x; ")).collect();
+    cluster.ios(&["txn", &format!("{many}put conf/many/b y; put 'conf/two words' 2; put conf/zone z")]);
+    let mut terminal = Terminal::start(&cluster.command(&[]), cluster.root.path());
+    terminal.expect("Enter command: ");
+    for (keys, shown) in [
+        ("get c\tz\t\r", "get conf/zone\nz\n"),
+        ("count; exists conf/t\t\r", "count; exists \"conf/two words\"\n303; true\n"),
+        // All the keys that one completion reads begin with `a`.
+        ("get conf/m\t\tb\r", "get conf/many/b\ny\n"),
+        ("ls conf/zone --keys\t\r", "ls conf/zone --keys-only\nconf/zone\n\n"),
+        ("vers\t\r", &format!("version\nios {}\n", env!("CARGO_PKG_VERSION"))),
+    ] {
+        terminal.type_in(keys);
+        terminal.expect(&format!("{shown}Enter command: "));
+    }
+    terminal.type_in("get conf/\t\t");
+    terminal.expect("conf/zone");
 }
 
 #[test]
@@ -311,6 +351,7 @@ fn screen(bytes: &[u8]) -> String {
                     _ => {}
                 }
             }
+            '\u{7}' => {}
             '\r' => column = 0,
             '\n' => {
                 column = 0;

@@ -1,0 +1,218 @@
+//! What the Tab key offers in the interactive client: commands, their options, and the keys of the cluster.
+
+use crate::{arguments::Arguments, connection::Connection, output::is_unprintable};
+use clap::{Command, CommandFactory};
+use ios_core::service::{
+    Access, Application,
+    store::{Keys, Operation, Outcome, Part, Range, Reply, request::encode},
+};
+use rustyline::{
+    Context, Helper,
+    completion::Completer,
+    highlight::Highlighter,
+    hint::{Hinter, HistoryHinter},
+    validate::Validator,
+};
+use std::{cell::RefCell, collections::BTreeSet};
+
+/// The most keys in one request. No further request is sent once there are this many candidates.
+const KEYS_MAX: u32 = 100;
+/// The most requests for one completion. Each skips the rest of the folder in which the one before ended.
+const REQUESTS_MAX: usize = 20;
+
+/// Completes words, and suggests earlier lines.
+pub struct LineHelper {
+    /// The first words of the application's commands.
+    verbs: Vec<&'static str>,
+    /// The commands of `ios`, and a connection of its own to find keys. Only the store has them.
+    store: Option<(Command, RefCell<Connection>)>,
+    hinter: HistoryHinter,
+}
+
+impl LineHelper {
+    pub fn new(application: &Application, connection: Option<Connection>) -> Self {
+        let verbs = application.verbs().iter().filter_map(|verb| verb.name.split(' ').next());
+        let store = connection.map(|connection| (Arguments::command(), RefCell::new(connection)));
+        Self { verbs: verbs.chain(["help", "exit"]).collect(), store, hinter: HistoryHinter::new() }
+    }
+
+    /// What may stand for the word `begun`, after the words `before` of the same command.
+    fn candidates(&self, before: &[String], begun: &str) -> BTreeSet<String> {
+        let among =
+            |names: Vec<&str>| names.into_iter().filter(|name| name.starts_with(begun)).map(Into::into).collect();
+        let Some((root, connection)) = &self.store else {
+            return if before.is_empty() { among(self.verbs.clone()) } else { BTreeSet::new() };
+        };
+        let mut words = before.iter().skip_while(|word| ["help", "ios"].contains(&word.as_str())).peekable();
+        let Some(first) = words.next().map(|word| word.to_lowercase()) else {
+            return among(subcommands(root).chain(self.verbs.iter().copied()).collect());
+        };
+        let Some(mut command) = root.find_subcommand(if first == "update" { "put" } else { &first }) else {
+            return BTreeSet::new();
+        };
+        while let Some(inner) = words.peek().and_then(|word| command.find_subcommand(word)) {
+            (command, _) = (inner, words.next());
+        }
+        if begun.starts_with("--") {
+            let options = command.get_arguments().filter_map(|option| Some(format!("--{}", option.get_long()?)));
+            return options.filter(|option| option.starts_with(begun)).collect();
+        }
+        match is_key_next(command, words) {
+            true => keys(&mut connection.borrow_mut(), begun),
+            false => among(subcommands(command).collect()),
+        }
+    }
+}
+
+/// The names of the commands within `command` that its help lists.
+pub fn subcommands(command: &Command) -> impl Iterator<Item = &str> {
+    command.get_subcommands().filter(|inner| !inner.is_hide_set() && inner.get_name() != "repl").map(Command::get_name)
+}
+
+/// Whether a key or a prefix follows these words of a command.
+fn is_key_next<'w>(command: &Command, mut words: impl Iterator<Item = &'w String>) -> bool {
+    let is_key = |argument: &clap::Arg| {
+        argument.get_value_names().is_some_and(|names| names.iter().any(|name| name == "KEY" || name == "PREFIX"))
+    };
+    let mut arguments = command.get_positionals();
+    while let Some(word) = words.next() {
+        let Some(name) = word.strip_prefix("--") else {
+            arguments.next();
+            continue;
+        };
+        let is_named = |option: &&clap::Arg| option.get_long_and_visible_aliases().unwrap_or_default().contains(&name);
+        if let Some(option) = command.get_arguments().find(is_named)
+            && option.get_action().takes_values()
+            && !option.is_require_equals_set()
+            && words.next().is_none()
+        {
+            return is_key(option);
+        }
+    }
+    arguments.next().is_some_and(is_key)
+}
+
+/// The keys that begin with `begun`, each up to its next slash, as they are typed. Keys that cannot be typed are left
+/// out. If the cluster does not answer, there are none.
+fn keys(connection: &mut Connection, begun: &str) -> BTreeSet<String> {
+    let (mut candidates, mut from) = (BTreeSet::new(), Vec::new());
+    for _ in 0..REQUESTS_MAX {
+        let Some((keys, more)) = page(connection, begun.as_bytes(), &from) else { break };
+        for key in &keys {
+            let slash = key.iter().skip(begun.len()).position(|byte| *byte == b'/');
+            let name = slash.map_or(&key[..], |slash| &key[..=begun.len() + slash]);
+            candidates.extend(typed(name, slash.is_none()));
+            // `0` is the byte after the slash, so it leads past the whole folder.
+            from = if slash.is_some() { [&name[..name.len() - 1], b"0"].concat() } else { [name, b"\0"].concat() };
+        }
+        if !more {
+            return candidates;
+        }
+        if candidates.len() >= KEYS_MAX as usize {
+            break;
+        }
+    }
+    // The editor inserts what all candidates have in common, which the keys that were not read may lack.
+    if !candidates.is_empty() {
+        candidates.extend(if begun.is_empty() { Some(String::new()) } else { typed(begun.as_bytes(), false) });
+    }
+    candidates
+}
+
+/// The first keys with a prefix that are not before `from`, and whether more follow.
+fn page(connection: &mut Connection, prefix: &[u8], from: &[u8]) -> Option<(Vec<Vec<u8>>, bool)> {
+    let mut end = Vec::new();
+    let range = Range { limit: KEYS_MAX, part: Part::Keys, ..Range::new(Keys::with_prefix(prefix, from, &mut end)) };
+    let answer = connection.ask(Access::Read, encode(&[Operation::Range(range)]).ok()?).ok()?;
+    let Reply::Outcomes(outcomes) = Reply::decode(&answer.reply).ok()? else { return None };
+    let [Outcome::Found(found)] = &outcomes[..] else { return None };
+    Some((found.pairs.items().map(|pair| pair.key.to_vec()).collect(), found.more))
+}
+
+/// A key as a word of a line. The quotes around a part of a key stay open.
+fn typed(key: &[u8], is_whole: bool) -> Option<String> {
+    let key = str::from_utf8(key).ok().filter(|key| !key.contains(is_unprintable))?;
+    let is_plain = !key.starts_with(['"', '\'', '-']) && !key.contains(|c: char| c.is_whitespace() || c == ';');
+    if is_plain && !["", "else", "end"].contains(&key) {
+        return Some(key.to_owned());
+    }
+    Some(format!("\"{}{}", key.replace('\\', "\\\\").replace('"', "\\\""), if is_whole { "\"" } else { "" }))
+}
+
+/// Splits an unfinished line. Returns the finished words of its last command, and the start and text of the last word.
+fn split(line: &str) -> (Vec<String>, usize, String) {
+    let (mut before, mut start, mut word, mut quote) = (Vec::<String>::new(), 0, String::new(), None);
+    let mut characters = line.char_indices().peekable();
+    while let Some((at, character)) = characters.next() {
+        match (quote, character) {
+            (Some('"'), '\\') => {
+                word.push(characters.next_if(|(_, next)| ['"', '\\'].contains(next)).map_or('\\', |(_, next)| next));
+            }
+            (Some(open), _) if character == open => quote = None,
+            (None, '"' | '\'') if at == start => quote = Some(character),
+            (None, ' ') => {
+                let is_branch = ["then", "else"].contains(&&line[start..at]) && line.contains("if ");
+                if line[start..at].ends_with(';') || is_branch {
+                    before.clear();
+                } else if at > start {
+                    before.push(word.clone());
+                }
+                (start, word) = (at + 1, String::new());
+            }
+            _ => word.push(character),
+        }
+    }
+    (before, start, word)
+}
+
+impl Helper for LineHelper {}
+impl Highlighter for LineHelper {}
+impl Validator for LineHelper {}
+
+impl Hinter for LineHelper {
+    type Hint = String;
+
+    fn hint(&self, line: &str, position: usize, context: &Context<'_>) -> Option<String> {
+        self.hinter.hint(line, position, context)
+    }
+}
+
+impl Completer for LineHelper {
+    type Candidate = String;
+
+    fn complete(&self, line: &str, position: usize, _: &Context<'_>) -> rustyline::Result<(usize, Vec<String>)> {
+        let (before, start, begun) = split(&line[..position]);
+        Ok((start, self.candidates(&before, &begun).into_iter().collect()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ios_core::service::store::text::words;
+
+    #[test]
+    fn a_completed_key_is_read_back_as_that_key() {
+        for key in ["a/b", "two words", "\"quoted\" \\", "'", "--prefix", "a;", "a;get", "end", "", "\u{e9}\u{a0}"] {
+            let line = format!("get {}", typed(key.as_bytes(), true).unwrap());
+            assert_eq!(words(&line).unwrap()[1], key.as_bytes(), "{line}");
+            assert_eq!(split(&format!("put a 1; {line}")), (vec!["get".to_owned()], 13, key.to_owned()), "{line}");
+        }
+        assert_eq!((typed(b"\x1b[2J", true), typed(b"\xff", true)), (None, None));
+    }
+
+    #[test]
+    fn keys_are_offered_only_where_a_command_takes_one() {
+        let root = Arguments::command();
+        let takes_key = |line: &str| {
+            let (words, ..) = split(line);
+            is_key_next(root.find_subcommand(&words[0]).unwrap(), words[1..].iter())
+        };
+        for line in ["get ", "del --prefix ", "ls --rev 3 ", "watch --key ", "if version(a) = 0 then incr "] {
+            assert!(takes_key(line), "{line}");
+        }
+        for line in ["put k ", "get --at ", "compact ", "status "] {
+            assert!(!takes_key(line), "{line}");
+        }
+    }
+}
