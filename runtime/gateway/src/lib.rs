@@ -23,6 +23,7 @@ mod calls;
 pub mod client;
 pub mod export;
 mod error;
+mod exchange;
 mod gateway;
 mod grpc;
 mod http1;

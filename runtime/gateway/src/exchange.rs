@@ -1,0 +1,171 @@
+//! One request that is no gRPC, and its response. HTTP/1.1 and HTTP/2 share this, so both give the same answers.
+//!
+//! A request to the JSON gateway becomes a call. The driver answers all others.
+
+use crate::{
+    browsers::{self, Names},
+    error::{self, Code, Error},
+    json::{self, Method},
+    transport::Event,
+};
+use bytes::Bytes;
+use http::{
+    HeaderValue, Request, Response, StatusCode,
+    header::{ALLOW, CONTENT_TYPE},
+};
+use ios_core::service::Access;
+use serde_json::json;
+use std::collections::VecDeque;
+
+/// Largest body of a request. In JSON, messages take a third more than [`crate::transport::MESSAGE_MAX`].
+pub(crate) const BODY_MAX: usize = 3 << 20;
+/// Largest reply that is translated to JSON. Translating takes much longer than sending, and blocks all other clients.
+const REPLY_MAX: usize = 16 << 20;
+
+/// The response to one request, as far as it exists and the transport has not taken it.
+#[derive(Default)]
+pub(crate) struct Exchange {
+    /// The status and the headers.
+    pub head: Option<Response<()>>,
+    has_begun: bool,
+    /// Parts of the body, each with the length of the message in it.
+    pub parts: VecDeque<(Bytes, usize)>,
+    /// The body has no further parts.
+    pub is_complete: bool,
+    /// The length of the body, if it is known from the beginning. Streams have none, so that each line is a chunk.
+    pub length: Option<usize>,
+    /// The method that is being called, with the reply of a method that has only one.
+    call: Option<(&'static Method, Bytes)>,
+}
+
+impl Exchange {
+    /// Starts to serve a complete request.
+    pub fn serve(&mut self, stream: u32, request: Request<Bytes>, names: &Names, events: &mut Vec<Event>) {
+        let Some(method) = json::find(request.uri()) else {
+            return events.push(Event::Request { stream, request });
+        };
+        match decode(method, &request, names) {
+            Ok((method, messages)) => {
+                self.call = Some((method, Bytes::new()));
+                // The gateway of etcd passes on headers that begin so.
+                let needs_leader =
+                    request.headers().get("grpc-metadata-hasleader").is_some_and(|value| value == "true");
+                events.push(Event::Open { stream, path: method.path.clone(), needs_leader });
+                events.extend(messages.into_iter().map(|message| Event::Message { stream, message }));
+                events.push(Event::End { stream });
+            }
+            Err(response) => self.respond(response),
+        }
+    }
+
+    /// Whether the request is a call that has not ended.
+    pub fn has_call(&self) -> bool {
+        self.call.is_some()
+    }
+
+    /// Bytes of the response that wait for the transport.
+    pub fn held(&self) -> usize {
+        self.parts.iter().map(|(part, _)| part.len()).sum()
+    }
+
+    /// Refuses a request whose body is longer than [`BODY_MAX`].
+    pub fn refuse_long_body(&mut self) {
+        let why = Error::with(Code::InvalidArgument, format!("a body may have at most {BODY_MAX} bytes"));
+        self.respond(refusal(StatusCode::PAYLOAD_TOO_LARGE, &why));
+    }
+
+    /// Responds with a whole body.
+    pub fn respond(&mut self, response: Response<Bytes>) {
+        let (head, body) = response.into_parts();
+        self.length = (!self.has_begun).then_some(body.len());
+        self.begin(Response::from_parts(head, ()));
+        self.parts.push_back((body, 0));
+        self.is_complete = true;
+    }
+
+    /// Sends the head of the response, unless it was sent before.
+    fn begin(&mut self, head: Response<()>) {
+        if !self.has_begun {
+            (self.head, self.has_begun) = (Some(head), true);
+        }
+    }
+
+    /// Takes a message of the call's reply.
+    pub fn send(&mut self, message: Bytes) {
+        let Some((method, reply)) = &mut self.call else { return };
+        if !method.has_lines {
+            *reply = message;
+            return;
+        }
+        // Clients take each chunk of the body for one message, so it has a whole line.
+        let (mut line, length) = (b"{\"result\":".to_vec(), message.len());
+        method.encode(message, &mut line);
+        line.extend_from_slice(b"}\n");
+        self.begin(response(StatusCode::OK, Bytes::new()).map(drop));
+        self.parts.push_back((line.into(), length));
+    }
+
+    /// Takes the result of the call.
+    pub fn finish(&mut self, result: Result<(), Error>) {
+        let Some((method, reply)) = self.call.take() else { return };
+        let result = match result {
+            Ok(()) if reply.len() > REPLY_MAX => Err(Error::reply_too_long(REPLY_MAX)),
+            result => result,
+        };
+        match result {
+            Ok(()) if method.has_lines => {
+                self.begin(response(StatusCode::OK, Bytes::new()).map(drop));
+                self.is_complete = true;
+            }
+            Ok(()) => {
+                let mut text = Vec::new();
+                method.encode(reply, &mut text);
+                self.respond(response(StatusCode::OK, text));
+            }
+            Err(error) if method.has_lines => self.respond(response(error.code.http_status(), last_line(&error))),
+            Err(error) => self.respond(refusal(error.code.http_status(), &error)),
+        }
+    }
+}
+
+/// The method and the messages of a request to the JSON gateway.
+fn decode(
+    method: Result<&'static Method, Error>,
+    request: &Request<Bytes>,
+    names: &Names,
+) -> Result<(&'static Method, Vec<Bytes>), Response<Bytes>> {
+    let method = method.map_err(|why| refusal(StatusCode::NOT_FOUND, &why))?;
+    if request.method() != http::Method::POST {
+        let mut response = refusal(StatusCode::METHOD_NOT_ALLOWED, &error::NO_POST);
+        response.headers_mut().insert(ALLOW, HeaderValue::from_static("POST"));
+        return Err(response);
+    }
+    let refuse = |why| refusal(StatusCode::FORBIDDEN, &Error::with(Code::PermissionDenied, why));
+    browsers::check(request, names, Access::Write).map_err(refuse)?;
+    let messages = method.decode(request.body()).map_err(|why| refusal(why.code.http_status(), &why))?;
+    Ok((method, messages))
+}
+
+fn response(status: StatusCode, body: impl Into<Bytes>) -> Response<Bytes> {
+    let mut response = Response::new(body.into());
+    *response.status_mut() = status;
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    response
+}
+
+/// The response to a request that has failed.
+pub(crate) fn refusal(status: StatusCode, error: &Error) -> Response<Bytes> {
+    response(status, json!({"error": error.text, "code": error.code as u32, "message": error.text}).to_string())
+}
+
+/// The last line of a stream that has failed.
+fn last_line(error: &Error) -> String {
+    let status = error.code.http_status();
+    let error = json!({
+        "grpc_code": error.code as u32,
+        "http_code": status.as_u16(),
+        "message": error.text,
+        "http_status": status.canonical_reason(),
+    });
+    format!("{}\n", json!({"error": error}))
+}
