@@ -2,7 +2,8 @@
 //!
 //! Clients of etcd before 3.5.5 send names such as `http://10.0.0.1:2379` or `#initially=[10.0.0.1:2379]` as the
 //! `:authority` of a request. That is no valid authority. Servers in Go accept it, and `h2` refuses the request.
-//! Nothing here uses the authority, so a constant takes its place before `h2` sees it.
+//! So a constant takes the place of an invalid authority before `h2` sees it. A valid one stays, because the rules for
+//! [browsers](crate::browsers) need it.
 //!
 //! ```text
 //! frame  length u24  type u8  flags u8  stream u32  payload
@@ -13,6 +14,7 @@
 //! so this side forgets no field before the client does, and every index has the same meaning for both.
 
 use bytes::{BufMut, BytesMut};
+use http::uri::Authority;
 use std::ops::Range;
 
 /// The bytes before the first frame.
@@ -28,6 +30,15 @@ const PRIORITY: u8 = 0x20;
 const AUTHORITY: usize = 1;
 /// The encoded value that takes its place: a length and a letter.
 const CONSTANT: [u8; 2] = [1, b'h'];
+/// The characters of HPACK's Huffman code (RFC 7541, appendix B) that hosts need: the length of a code in bits, the
+/// first code, and the characters that have it and the following ones.
+const HUFFMAN: [(u32, u32, &[u8]); 5] = [
+    (5, 0x00, b"012aceiost"),
+    (6, 0x14, b" %-./3456789=A_bdfghlmnpru"),
+    (7, 0x5c, b":BCDEFGHIJKLMNOPQRSTUVWYjkqvwxyz"),
+    (8, 0xf8, b"&*,;XZ"),
+    (13, 0x1ffb, b"[]"),
+];
 
 /// The received bytes of one connection.
 #[derive(Debug)]
@@ -91,7 +102,8 @@ impl Filter {
 }
 
 fn replace_authority(frame: &[u8], out: &mut BytesMut) {
-    let Some(value) = block(frame).and_then(|block| find_authority(frame, block)) else {
+    let value = block(frame).and_then(|block| find_authority(frame, block));
+    let Some(value) = value.filter(|value| !is_valid(&frame[value.clone()])) else {
         return out.extend_from_slice(frame);
     };
     let length = frame.len() - FRAME_HEAD - value.len() + CONSTANT.len();
@@ -99,6 +111,30 @@ fn replace_authority(frame: &[u8], out: &mut BytesMut) {
     out.put(&frame[3..value.start]);
     out.put(&CONSTANT[..]);
     out.put(&frame[value.end..]);
+}
+
+/// Whether an encoded value with its length is an authority that `h2` accepts.
+fn is_valid(value: &[u8]) -> bool {
+    let Some((_, at)) = integer(value, 0, 7) else { return false };
+    let text = if value[0] & 0x80 == 0 { Some(value[at..].to_vec()) } else { huffman_decoded(&value[at..]) };
+    text.is_some_and(|text| Authority::try_from(text).is_ok())
+}
+
+/// `None` if the text has a character that is not in [`HUFFMAN`].
+fn huffman_decoded(bytes: &[u8]) -> Option<Vec<u8>> {
+    let (mut text, mut code, mut length) = (Vec::new(), 0u32, 0);
+    for bit in bytes.iter().flat_map(|byte| (0..8).rev().map(move |shift| u32::from(byte >> shift & 1))) {
+        (code, length) = (code << 1 | bit, length + 1);
+        let mut rows = HUFFMAN.iter().filter(|(bits, ..)| *bits == length);
+        if let Some(letter) = rows.find_map(|(_, first, letters)| letters.get(code.checked_sub(*first)? as usize)) {
+            text.push(*letter);
+            (code, length) = (0, 0);
+        } else if length >= 13 {
+            return None;
+        }
+    }
+    // The last byte is padded with ones.
+    (length < 8 && code == (1 << length) - 1).then_some(text)
 }
 
 /// Where the compressed headers are in a frame.
@@ -206,6 +242,20 @@ mod tests {
             let all = |fields| [&preface[..], &others, &request(fields), &others].concat();
             assert_eq!(passed(&all(&before)), all(&after));
         }
+    }
+
+    #[test]
+    fn a_valid_authority_stays() {
+        // The second one is an example of RFC 7541.
+        let example = b"\x8c\xf1\xe3\xc2\xe5\xf2\x3a\x6b\xa0\xab\x90\xf4\xff";
+        assert_eq!(huffman_decoded(&example[1..]).unwrap(), b"www.example.com");
+        for value in [&b"\x0a[::1]:2379"[..], example] {
+            let bytes = [&[b'x'; PREFACE][..], &frame(HEADERS, 0, &[&[0x41], value].concat())].concat();
+            assert_eq!(passed(&bytes), bytes);
+        }
+        let url = b"\x91\x9d\x29\xad\x17\x18\x63\xc7\x8f\x0b\x97\xc8\xe9\xae\x82\xae\x43\xd3";
+        assert_eq!(huffman_decoded(&url[1..]).unwrap(), b"https://www.example.com");
+        assert!(!is_valid(url) && !is_valid(b"\x82\xff\xff"));
     }
 
     #[test]

@@ -181,7 +181,7 @@ impl Gateway {
         self.calls.watches()
     }
 
-    /// Number of responses over HTTP/1.1, by status.
+    /// Number of responses to requests that are no gRPC, by status.
     pub fn responses(&self) -> &BTreeMap<u16, u64> {
         &self.responses
     }
@@ -354,6 +354,8 @@ impl Gateway {
                 if let Some(call) = call_of(stream) {
                     self.forget(call);
                     self.calls.cancel(call);
+                } else if self.unanswered.remove(&(connection, stream)) {
+                    self.leave(connection);
                 }
             }
             Event::Taken { stream, bytes } => {

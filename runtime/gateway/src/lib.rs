@@ -1,9 +1,9 @@
 //! The protocol of etcd v3, so that programs which speak it use the store of Ios unchanged.
 //!
 //! There are three layers:
-//! - *Transport*: a [connection](transport) turns bytes into calls, and replies into bytes. There are [gRPC](http2)
-//!   over HTTP/2 and [JSON](http1) over HTTP/1.1. The libraries behind them, `h2` and `hyper`, need no socket and no
-//!   async runtime either.
+//! - *Transport*: a [connection](transport) turns bytes into calls, and replies into bytes. There is gRPC over
+//!   [HTTP/2](http2), and [JSON](exchange) over that and [HTTP/1.1](http1). The libraries behind them, `h2` and
+//!   `hyper`, need no socket and no async runtime either.
 //! - *Calls*: each call is a future over its own inbox ([`calls`]). It has a method, messages of the client, replies,
 //!   and an error at its end. Nothing in this layer depends on the transport.
 //! - *Services*: one function for each method translates between the messages of etcd and the requests of the store

@@ -58,7 +58,7 @@ pub(crate) enum Event {
     End {
         stream: u32,
     },
-    /// The call is over: the client does not want the reply any more, or has sent an invalid message.
+    /// The call or request is over: the client does not want the reply any more, or has sent an invalid message.
     Cancel {
         stream: u32,
     },
@@ -116,8 +116,8 @@ pub(crate) trait Protocol {
     /// Ends a call, after the messages that are queued.
     fn finish(&mut self, stream: u32, result: Result<(), Error>);
 
-    /// Answers an [`Event::Request`]. Protocols without such events ignore this.
-    fn respond(&mut self, _stream: u32, _response: Response<Bytes>) {}
+    /// Answers an [`Event::Request`].
+    fn respond(&mut self, stream: u32, response: Response<Bytes>);
 
     /// Does everything that can be done now.
     fn advance(&mut self, now: Time, events: &mut Vec<Event>) -> Result<(), Closed>;
@@ -185,7 +185,7 @@ impl Connection {
             return None;
         }
         let mut protocol: Box<dyn Protocol> = if self.first.starts_with(HTTP2) {
-            Box::new(http2::Connection::new(since))
+            Box::new(http2::Connection::new(since, self.names.clone()))
         } else {
             Box::new(http1::Connection::new(since, self.names.clone()))
         };

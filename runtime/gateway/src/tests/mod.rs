@@ -1,5 +1,6 @@
 //! A client and a store around the gateway, all in memory: what clients of etcd rely on, rule by rule.
 
+mod http2;
 mod json;
 mod keys;
 mod kubernetes;

@@ -1,0 +1,272 @@
+//! One connection: HTTP/2 as a state machine over bytes. A stream has a [`call`] of gRPC or a [`plain`] request, by its
+//! content type: with TLS, curl, browsers and programs in Go choose HTTP/2 for everything.
+//!
+//! `h2` reads from and writes to a [`Pipe`]. [`Connection::advance`] polls it until nothing moves, so its wakers are
+//! not needed.
+//!
+//! A message is sent only as far as the client's flow control allows, and the rest waits here. `h2` in turn writes
+//! only while little data waits for the socket, and until then it gets no more.
+//!
+//! A connection where nothing moves is closed after [`IDLE_MAX`], unless only this member is to blame: a watch may wait
+//! for events for ever, but a client that neither takes its replies nor completes its requests may not.
+
+mod call;
+mod plain;
+
+use crate::{
+    authority,
+    browsers::Names,
+    error::Error,
+    json,
+    shared_replies::SharedReplies,
+    transport::{Closed, Event, Pipe, Protocol, REQUEST_WITHIN},
+};
+use bytes::Bytes;
+use h2::{
+    SendStream,
+    server::{self, Handshake},
+};
+use http::Response;
+use ios_core::time::{Span, Time};
+use std::{
+    collections::BTreeMap,
+    pin::Pin,
+    rc::Rc,
+    task::{Context, Poll, Waker},
+};
+
+/// Calls on one connection at the same time. Clients make further ones wait.
+const STREAMS_MAX: u32 = 2048;
+const HEADERS_MAX: u32 = 16 << 10;
+/// What a client may send before it has to wait for this member: for one call, and for all of them.
+const STREAM_WINDOW: u32 = 1 << 20;
+const CONNECTION_WINDOW: u32 = 8 << 20;
+/// How long a connection may have no call, or only calls that wait for the client.
+const IDLE_MAX: Span = Span::secs(300);
+/// Requests of one connection that the driver answers at the same time. Further ones wait, so that one connection
+/// cannot make it render thousands of pages at once, or read thousands of values that the client does not take.
+const DRIVER_REQUESTS_MAX: usize = 32;
+
+enum Stage {
+    Greeting(Handshake<Pipe, Bytes>),
+    Open(server::Connection<Pipe, Bytes>),
+}
+
+pub(crate) struct Connection {
+    since: Time,
+    pipe: Pipe,
+    filter: authority::Filter,
+    stage: Stage,
+    names: Rc<Names>,
+    calls: BTreeMap<u32, call::Stream>,
+    plain: BTreeMap<u32, plain::Stream>,
+    /// Bytes of replies that may still wait inside `h2`.
+    outgoing: usize,
+    /// The client has cancelled calls. `h2` tells for each call, and only if asked.
+    has_resets: bool,
+    /// When the last call, message or part of a reply came or went.
+    moved_at: Time,
+    /// There is a call that waits for its client, or none at all.
+    is_idle: bool,
+    /// When the client was told to close the connection.
+    retired_at: Option<Time>,
+}
+
+impl Connection {
+    pub fn new(since: Time, names: Rc<Names>) -> Self {
+        let pipe = Pipe::default();
+        let greeting = server::Builder::new()
+            .max_concurrent_streams(STREAMS_MAX)
+            .max_pending_accept_reset_streams(STREAMS_MAX as usize)
+            .max_header_list_size(HEADERS_MAX)
+            .initial_window_size(STREAM_WINDOW)
+            .initial_connection_window_size(CONNECTION_WINDOW)
+            .handshake(pipe.clone());
+        let stage = Stage::Greeting(greeting);
+        let filter = authority::Filter::default();
+        Self {
+            since,
+            pipe,
+            filter,
+            stage,
+            names,
+            calls: BTreeMap::new(),
+            plain: BTreeMap::new(),
+            outgoing: 0,
+            has_resets: false,
+            moved_at: since,
+            is_idle: true,
+            retired_at: None,
+        }
+    }
+
+    /// Lets `h2` read and write, and accepts calls. Returns whether there were any.
+    fn accept(&mut self, context: &mut Context<'_>, events: &mut Vec<Event>) -> Result<bool, Closed> {
+        let Stage::Open(connection) = &mut self.stage else { unreachable!("the handshake is complete") };
+        let mut is_accepting = false;
+        while let Poll::Ready(next) = connection.poll_accept(context) {
+            let (request, respond) = next.ok_or("closed by the client")?.map_err(|error| error.to_string())?;
+            let number = respond.stream_id().as_u32();
+            if call::is_grpc(&request) {
+                self.calls.insert(number, call::Stream::open(number, request, respond, events));
+            } else {
+                self.plain.insert(number, plain::Stream::new(request, respond));
+            }
+            is_accepting = true;
+        }
+        Ok(is_accepting)
+    }
+
+    fn receive_requests(&mut self, context: &mut Context<'_>, events: &mut Vec<Event>) {
+        let has_resets = self.has_resets;
+        // While `h2` cannot write, it may not have read them yet.
+        self.has_resets &= self.pipe.is_full();
+        for (number, stream) in &mut self.calls {
+            stream.receive(*number, has_resets, context, events);
+        }
+        self.plain.retain(|number, stream| {
+            stream.receive(*number, has_resets, context, events);
+            !stream.is_over
+        });
+        let mut at_driver = self.plain.values().filter(|stream| stream.is_for_driver).count();
+        for (number, stream) in &mut self.plain {
+            let Some(request) = stream.waiting_request() else { continue };
+            let is_for_driver = json::find(request.uri()).is_none();
+            if !is_for_driver || at_driver < DRIVER_REQUESTS_MAX {
+                at_driver += usize::from(is_for_driver);
+                stream.is_for_driver = is_for_driver;
+                stream.serve(*number, &self.names, events);
+            }
+        }
+    }
+
+    /// Returns whether anything was given to `h2`.
+    fn send_replies(&mut self, events: &mut Vec<Event>) -> bool {
+        if self.pipe.is_full() {
+            return false;
+        }
+        // `h2` was polled before, so it has written everything.
+        self.outgoing = 0;
+        let mut is_sending = false;
+        self.calls.retain(|number, stream| {
+            let taken = stream.send();
+            self.outgoing += taken;
+            if taken > 0 {
+                events.push(Event::Taken { stream: *number, bytes: taken });
+            }
+            let is_over = stream.has_ended();
+            if is_over {
+                stream.finish();
+            }
+            is_sending |= is_over || taken > 0;
+            !is_over
+        });
+        self.plain.retain(|number, stream| {
+            let sent = stream.send(*number, events);
+            self.outgoing += sent.unwrap_or_default();
+            is_sending |= stream.is_over || sent.is_some();
+            !stream.is_over
+        });
+        self.is_idle = (self.calls.is_empty() && self.plain.is_empty())
+            || self.calls.values().any(call::Stream::waits_for_client)
+            || self.plain.values().any(plain::Stream::waits_for_client);
+        is_sending
+    }
+}
+
+impl Protocol for Connection {
+    fn receive(&mut self, bytes: &[u8]) {
+        self.pipe.receive(|input| self.filter.pass(bytes, input));
+        self.has_resets |= self.filter.take_reset();
+    }
+
+    fn pipe(&self) -> &Pipe {
+        &self.pipe
+    }
+
+    fn deadline(&self) -> Option<Time> {
+        match (&self.stage, self.retired_at) {
+            (Stage::Greeting(_), _) => Some(self.since + REQUEST_WITHIN),
+            (Stage::Open(_), Some(retired_at)) => Some(retired_at + REQUEST_WITHIN),
+            (Stage::Open(_), None) => self.is_idle.then_some(self.moved_at + IDLE_MAX),
+        }
+    }
+
+    fn held(&self) -> usize {
+        let streams = self.calls.values().map(call::Stream::held).chain(self.plain.values().map(plain::Stream::held));
+        self.pipe.unread() + self.outgoing + streams.sum::<usize>()
+    }
+
+    fn stop(&mut self) {
+        if let Stage::Open(connection) = &mut self.stage {
+            connection.graceful_shutdown();
+        }
+    }
+
+    fn retire(&mut self, now: Time) -> bool {
+        let is_first = matches!(self.stage, Stage::Open(_)) && self.retired_at.is_none();
+        if is_first {
+            self.stop();
+            self.retired_at = Some(now);
+        }
+        is_first
+    }
+
+    fn send(&mut self, stream: u32, message: Bytes, shared: &mut SharedReplies) {
+        if let Some(call) = self.calls.get_mut(&stream) {
+            call.queue(message, shared);
+        } else if let Some(plain) = self.plain.get_mut(&stream) {
+            plain.exchange.send(message);
+        }
+    }
+
+    fn finish(&mut self, stream: u32, result: Result<(), Error>) {
+        if let Some(call) = self.calls.get_mut(&stream) {
+            call.end = Some(result);
+        } else if let Some(plain) = self.plain.get_mut(&stream) {
+            plain.exchange.finish(result);
+        }
+    }
+
+    fn respond(&mut self, stream: u32, response: Response<Bytes>) {
+        if let Some(plain) = self.plain.get_mut(&stream) {
+            plain.exchange.respond(response);
+        }
+    }
+
+    fn advance(&mut self, now: Time, events: &mut Vec<Event>) -> Result<(), Closed> {
+        let context = &mut Context::from_waker(Waker::noop());
+        if let Stage::Greeting(greeting) = &mut self.stage {
+            match Pin::new(greeting).poll(context) {
+                Poll::Ready(connection) => self.stage = Stage::Open(connection.map_err(|error| error.to_string())?),
+                Poll::Pending => return Ok(()),
+            }
+        }
+        let before = events.len();
+        loop {
+            let is_accepting = self.accept(context, events)?;
+            self.receive_requests(context, events);
+            let is_sending = self.send_replies(events);
+            if is_sending || events.len() > before {
+                self.moved_at = now;
+            }
+            if !is_sending && !is_accepting {
+                return Ok(());
+            }
+        }
+    }
+}
+
+/// Gives `h2` as much of `part` as the client takes, and leaves the rest. Returns the number of bytes.
+fn send_part(reply: &mut SendStream<Bytes>, part: &mut Bytes) -> usize {
+    let before = part.len();
+    while !part.is_empty() {
+        reply.reserve_capacity(part.len());
+        let length = reply.capacity().min(part.len());
+        // An error means that the client has cancelled the stream. That is reported when data is received.
+        if length == 0 || reply.send_data(part.split_to(length), false).is_err() {
+            break;
+        }
+    }
+    before - part.len()
+}

@@ -1,0 +1,147 @@
+//! A stream of HTTP/2 with a request that is no gRPC: a page, a key, or a call in JSON.
+
+use super::send_part;
+use crate::{
+    browsers::Names,
+    exchange::{BODY_MAX, Exchange},
+    transport::Event,
+};
+use bytes::Bytes;
+use h2::{RecvStream, SendStream, server::SendResponse};
+use http::{
+    Method, Request, Response, StatusCode,
+    header::{CONTENT_LENGTH, EXPECT},
+};
+use std::task::{Context, Poll};
+
+pub(super) struct Stream {
+    /// The request with as much of its body as has arrived, until it is served.
+    request: Option<Request<Vec<u8>>>,
+    /// `None` after the end of the request's body.
+    body: Option<RecvStream>,
+    /// The response has no body, because the method is HEAD.
+    is_head: bool,
+    /// The driver answers the request, so it is no call.
+    pub is_for_driver: bool,
+    pub exchange: Exchange,
+    respond: SendResponse<Bytes>,
+    /// `None` until the head of the response is sent.
+    reply: Option<SendStream<Bytes>>,
+    pub is_over: bool,
+}
+
+impl Stream {
+    pub fn new(request: Request<RecvStream>, mut respond: SendResponse<Bytes>) -> Self {
+        let (head, body) = request.into_parts();
+        if head.headers.get(EXPECT).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue")) {
+            let mut go_on = Response::new(());
+            *go_on.status_mut() = StatusCode::CONTINUE;
+            // An error means that the client has cancelled the request, which its body reports.
+            let _ = respond.send_informational(go_on);
+        }
+        Self {
+            is_head: head.method == Method::HEAD,
+            request: Some(Request::from_parts(head, Vec::new())),
+            body: Some(body),
+            is_for_driver: false,
+            exchange: Exchange::default(),
+            respond,
+            reply: None,
+            is_over: false,
+        }
+    }
+
+    /// Collects the body. `has_resets` tells that the client has cancelled some of its requests.
+    pub fn receive(&mut self, stream: u32, has_resets: bool, context: &mut Context<'_>, events: &mut Vec<Event>) {
+        while let (Some(body), Some(request)) = (&mut self.body, &mut self.request) {
+            match body.poll_data(context) {
+                Poll::Pending => return,
+                Poll::Ready(Some(Ok(data))) => {
+                    // An error means that the stream has ended, which the next poll reports.
+                    let _ = body.flow_control().release_capacity(data.len());
+                    if request.body().len() + data.len() > BODY_MAX {
+                        (self.body, self.request) = (None, None);
+                        return self.exchange.refuse_long_body();
+                    }
+                    request.body_mut().extend_from_slice(&data);
+                }
+                Poll::Ready(Some(Err(_))) => return self.cancel(stream, events),
+                Poll::Ready(None) => self.body = None,
+            }
+        }
+        // A request that is cancelled before it is served must have no effect: a part of its body may be missing.
+        if (has_resets || self.request.is_some()) && self.is_reset(context) {
+            self.cancel(stream, events);
+        }
+    }
+
+    fn is_reset(&mut self, context: &mut Context<'_>) -> bool {
+        match &mut self.reply {
+            Some(reply) => reply.poll_reset(context).is_ready(),
+            None => self.respond.poll_reset(context).is_ready(),
+        }
+    }
+
+    fn cancel(&mut self, stream: u32, events: &mut Vec<Event>) {
+        (self.body, self.request, self.is_over) = (None, None, true);
+        events.push(Event::Cancel { stream });
+    }
+
+    /// The request, if it is complete and waits for [`Stream::serve`].
+    pub fn waiting_request(&self) -> Option<&Request<Vec<u8>>> {
+        self.request.as_ref().filter(|_| self.body.is_none())
+    }
+
+    /// Starts to serve the request that waits.
+    pub fn serve(&mut self, stream: u32, names: &Names, events: &mut Vec<Event>) {
+        let request = self.request.take().expect("it waits");
+        self.exchange.serve(stream, request.map(Bytes::from), names, events);
+    }
+
+    /// Gives `h2` as much of the response as the client takes. Returns the number of bytes, if anything was given.
+    pub fn send(&mut self, stream: u32, events: &mut Vec<Event>) -> Option<usize> {
+        let mut sent = None;
+        if self.is_over {
+            return sent;
+        }
+        if let Some(mut head) = self.exchange.head.take() {
+            events.push(Event::Responded(head.status()));
+            if let Some(length) = self.exchange.length {
+                head.headers_mut().insert(CONTENT_LENGTH, length.into());
+            }
+            match self.respond.send_response(head, self.is_head) {
+                Ok(_) if self.is_head => self.is_over = true,
+                Ok(reply) => self.reply = Some(reply),
+                Err(_) => self.cancel(stream, events),
+            }
+            sent = Some(0);
+        }
+        let Some(reply) = &mut self.reply else { return sent };
+        while let Some((part, message)) = self.exchange.parts.front_mut() {
+            let length = send_part(reply, part);
+            if length > 0 {
+                *sent.get_or_insert(0) += length;
+            }
+            if !part.is_empty() {
+                return sent;
+            }
+            events.push(Event::Taken { stream, bytes: *message });
+            self.exchange.parts.pop_front();
+        }
+        if self.exchange.is_complete {
+            // An error means that the client does not want the response any more.
+            let _ = reply.send_data(Bytes::new(), true);
+            self.is_over = true;
+        }
+        sent
+    }
+
+    /// Whether the client has to complete the request, or to take a part of the response.
+    pub fn waits_for_client(&self) -> bool {
+        self.body.is_some() || !self.exchange.parts.is_empty()
+    }
+
+    pub fn held(&self) -> usize {
+        self.request.as_ref().map_or(0, |request| request.body().len()) + self.exchange.held()
+    }
+}

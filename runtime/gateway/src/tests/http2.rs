@@ -1,0 +1,186 @@
+//! Requests over HTTP/2 that are no gRPC.
+
+use super::World;
+use crate::{HttpRequest, transport::Pipe};
+use bytes::Bytes;
+use h2::{
+    Reason, RecvStream, SendStream,
+    client::{self, Connection, ResponseFuture, SendRequest},
+};
+use http::{Request, Response};
+use ios_core::service::Service;
+use std::{
+    pin::{Pin, pin},
+    task::{Context, Poll, Waker},
+};
+
+const CONNECTION: u64 = 9;
+
+struct Http2Client {
+    world: World,
+    pipe: Pipe,
+    connection: Connection<Pipe, Bytes>,
+    sender: SendRequest<Bytes>,
+}
+
+fn context() -> Context<'static> {
+    Context::from_waker(Waker::noop())
+}
+
+impl Http2Client {
+    fn new() -> Self {
+        let (mut world, pipe) = (World::new(), Pipe::default());
+        world.gateway.connect(CONNECTION);
+        let Poll::Ready(Ok((sender, connection))) = pin!(client::handshake(pipe.clone())).poll(&mut context()) else {
+            panic!("the handshake waits for nothing")
+        };
+        let mut client = Self { world, pipe, connection, sender };
+        client.run();
+        client
+    }
+
+    /// Lets both sides go on until nothing moves.
+    fn run(&mut self) {
+        loop {
+            assert!(Pin::new(&mut self.connection).poll(&mut context()).is_pending());
+            let sent = self.pipe.take_output();
+            self.world.gateway.receive(CONNECTION, &sent);
+            self.world.run();
+            let output = self.world.gateway.take_output(CONNECTION);
+            self.pipe.receive(|input| input.extend_from_slice(&output));
+            if sent.is_empty() && output.is_empty() {
+                return;
+            }
+        }
+    }
+
+    /// Sends a request, but not the end of its body.
+    fn begin(&mut self, line: &str, headers: &[(&str, &str)], body: &str) -> (ResponseFuture, SendStream<Bytes>) {
+        let (method, path) = line.split_once(' ').unwrap();
+        let request = Request::builder().method(method).uri(format!("https://10.0.0.1:2379{path}"));
+        let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+        assert!(self.sender.poll_ready(&mut context()).is_ready());
+        let (response, mut stream) = self.sender.send_request(request.body(()).unwrap(), false).unwrap();
+        stream.send_data(body.to_owned().into(), false).unwrap();
+        (response, stream)
+    }
+
+    fn send(&mut self, line: &str, headers: &[(&str, &str)], body: &str) -> ResponseFuture {
+        let (response, mut stream) = self.begin(line, headers, body);
+        stream.send_data(Bytes::new(), true).unwrap();
+        self.run();
+        response
+    }
+
+    fn head(&mut self, response: ResponseFuture) -> Response<RecvStream> {
+        self.run();
+        let Poll::Ready(response) = pin!(response).poll(&mut context()) else { panic!("there is no response") };
+        response.unwrap()
+    }
+
+    /// As much of a body as comes.
+    fn read(&mut self, body: &mut RecvStream) -> String {
+        let mut text = String::new();
+        self.run();
+        while let Poll::Ready(Some(Ok(data))) = body.poll_data(&mut context()) {
+            let _ = body.flow_control().release_capacity(data.len());
+            text += str::from_utf8(&data).unwrap();
+            self.run();
+        }
+        text
+    }
+
+    fn ask(&mut self, line: &str, headers: &[(&str, &str)], body: &str) -> (u16, String) {
+        let response = self.send(line, headers, body);
+        let mut response = self.head(response);
+        (response.status().as_u16(), self.read(response.body_mut()))
+    }
+
+    /// Answers the requests for the driver with 503. Returns their number.
+    fn refuse_requests(&mut self) -> usize {
+        let requests = self.world.gateway.take_requests();
+        for HttpRequest { connection, stream, .. } in &requests {
+            let response = Response::builder().status(503).body("not ready".into()).unwrap();
+            self.world.gateway.respond_to(*connection, *stream, response);
+        }
+        self.run();
+        requests.len()
+    }
+}
+
+const PUT: &str = r#"{"key": "YQ==", "value": "MQ=="}"#;
+
+#[test]
+fn json_is_served_with_its_statuses() {
+    let mut client = Http2Client::new();
+    let (status, body) = client.ask("POST /v3/kv/put", &[], PUT);
+    assert!(status == 200 && body.contains(r#""revision":"2""#), "{status} {body}");
+    assert_eq!(client.ask("POST /v3/kv/put", &[], "{}").0, 400);
+    assert_eq!(client.ask("POST /v3/kv/nothing", &[], "{}").0, 404);
+    assert_eq!(client.ask("GET /v3/kv/put", &[], "").0, 405);
+    assert_eq!(client.ask("POST /v3/kv/put", &[], &" ".repeat((3 << 20) + 1)).0, 413);
+    assert_eq!(client.world.store.revision().0, 2);
+    assert_eq!(client.world.gateway.responses().values().sum::<u64>(), 5);
+}
+
+#[test]
+fn the_driver_answers_everything_that_is_no_grpc() {
+    let mut client = Http2Client::new();
+    let put = "POST /etcdserverpb.KV/Put";
+    for (line, kind, body) in [
+        ("GET /readyz", "text/plain", "not ready"),
+        ("GET /readyz", "application/grpc", "not ready"),
+        ("HEAD /readyz", "text/plain", ""),
+        (put, "text/plain", "not ready"),
+        (put, "application/grpc-web", "not ready"),
+    ] {
+        let response = client.send(line, &[("content-type", kind)], "");
+        assert_eq!(client.refuse_requests(), 1, "{line} {kind}");
+        let mut response = client.head(response);
+        assert_eq!((response.status().as_u16(), client.read(response.body_mut())), (503, body.to_owned()));
+        assert_eq!(response.headers()["content-length"], "9");
+    }
+}
+
+#[test]
+fn a_watch_in_json_follows_flow_control_and_ends_with_its_stream() {
+    let mut client = Http2Client::new();
+    let response = client.send("POST /v3/watch", &[], r#"{"create_request": {"key": "YQ=="}}"#);
+    let mut body = client.head(response).into_body();
+    assert!(client.read(&mut body).ends_with("\"created\":true}}\n"));
+    // Together they are more than a call may leave unread.
+    for _ in 0..5 {
+        client.world.put("a", &"v".repeat(300_000));
+    }
+    assert_eq!(client.read(&mut body).matches("\"mod_revision\"").count(), 5);
+    drop(body);
+    client.run();
+    assert_eq!((client.world.gateway.watches(), client.world.gateway.is_busy(CONNECTION)), (0, false));
+}
+
+#[test]
+fn a_request_that_is_cut_off_is_not_served() {
+    for reason in [Reason::CANCEL, Reason::NO_ERROR] {
+        let mut client = Http2Client::new();
+        let (_response, mut stream) = client.begin("PUT /keys/a", &[], "the first half");
+        client.run();
+        stream.send_reset(reason);
+        client.run();
+        assert_eq!(client.refuse_requests(), 0);
+    }
+}
+
+#[test]
+fn one_connection_has_few_requests_at_the_driver() {
+    let mut client = Http2Client::new();
+    let _responses: Vec<_> = (0..70).map(|_| client.send("GET /metrics", &[], "")).collect();
+    assert_eq!(client.ask("POST /v3/kv/put", &[], PUT).0, 200, "calls do not wait for them");
+    assert_eq!([(); 4].map(|()| client.refuse_requests()), [32, 32, 6, 0]);
+}
+
+#[test]
+fn browsers_have_the_same_rules() {
+    let mut client = Http2Client::new();
+    assert_eq!(client.ask("POST /v3/kv/put", &[("origin", "https://10.0.0.1:2379")], PUT).0, 200);
+    assert_eq!(client.ask("POST /v3/kv/put", &[("origin", "https://evil.example")], PUT).0, 403);
+}
