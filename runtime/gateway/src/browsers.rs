@@ -11,15 +11,12 @@
 //!   rebind, or a name from the configuration.
 //!
 //! Programs are not restricted, because behind load balancers and service names they send any `Host`. They are told
-//! apart by `Accept-Language`, which every browser sends and a page cannot remove.
+//! apart by `Accept-Language`, which every browser sends and a page cannot remove. The `fetch` of Node.js and Deno
+//! sends such headers too, but in combinations that no page can cause.
 
 use http::{HeaderValue, Method, Request, header::HOST};
 use ios_core::service::Access;
 use std::{collections::BTreeSet, net::IpAddr};
-
-/// A request with any of these headers comes from a browser.
-const BROWSER_HEADERS: [&str; 6] =
-    ["accept-language", "origin", "referer", "sec-fetch-dest", "sec-fetch-mode", "sec-fetch-site"];
 
 /// Host names by which browsers may address this member, besides `localhost` and IP addresses.
 #[derive(Clone, Default, Debug)]
@@ -54,12 +51,26 @@ fn host_of<B>(request: &Request<B>) -> &str {
     authority.or_else(header).unwrap_or_default()
 }
 
+fn names_its_page<B>(request: &Request<B>) -> bool {
+    ["sec-fetch-site", "origin", "referer"].iter().any(|header| request.headers().contains_key(*header))
+}
+
+fn is_from_browser<B>(request: &Request<B>) -> bool {
+    let headers = request.headers();
+    // A browser sends `Sec-Fetch-Mode` only together with `Sec-Fetch-Site`, and a page can neither set nor remove them.
+    let has_only_mode = headers.contains_key("sec-fetch-mode");
+    // A script in a page can choose this language, but then its browser adds `Origin`, except to GET and HEAD.
+    let has_any_language = headers.get("accept-language").is_some_and(|language| language == "*")
+        && ![Method::GET, Method::HEAD].contains(request.method());
+    names_its_page(request) || (headers.contains_key("accept-language") && !has_only_mode && !has_any_language)
+}
+
 /// Refuses a request for data that a browser sent for a page of another site. The error is the reason.
 pub fn check<B>(request: &Request<B>, names: &Names, access: Access) -> Result<(), String> {
-    let headers = request.headers();
-    if !BROWSER_HEADERS.iter().any(|sign| headers.contains_key(*sign)) {
+    if !is_from_browser(request) {
         return Ok(());
     }
+    let headers = request.headers();
     let host = host_of(request);
     if !names.has(host) {
         let why = "is neither an IP address nor a name in this member's configuration. Use an IP address; or, if the \
@@ -72,8 +83,7 @@ pub fn check<B>(request: &Request<B>, names: &Names, access: Access) -> Result<(
     if !sites.all(|site| site == "none" || site == "same-origin") || !pages.all(same_origin) {
         return Err("a page of another site must not use this member through a browser".to_owned());
     }
-    let is_vouched_for = ["sec-fetch-site", "origin", "referer"].iter().any(|header| headers.contains_key(*header));
-    if access == Access::Write && !is_vouched_for {
+    if access == Access::Write && !names_its_page(request) {
         let how = if request.method() == Method::GET { "; send it with POST" } else { "" };
         return Err(format!("a browser must say for which page it writes{how}"));
     }
@@ -117,6 +127,18 @@ mod tests {
     fn programs_may_use_any_name() {
         for headers in ["Host: ios.prod.svc:80\r\n", "Host: evil.example\r\nContent-Type: text/plain\r\n"] {
             assert_eq!((let_in("GET", headers), let_in("PUT", headers)), (BOTH, BOTH), "{headers}");
+        }
+    }
+
+    #[test]
+    fn fetch_outside_a_browser_is_a_program() {
+        let node = "Host: ios.prod.svc\r\nAccept-Language: *\r\nSec-Fetch-Mode: cors\r\n";
+        assert_eq!((let_in("GET", node), let_in("POST", node)), (BOTH, BOTH));
+        // A page that has rebound its name can send the same GET.
+        let deno = "Host: ios.prod.svc\r\nAccept-Language: *\r\n";
+        assert_eq!((let_in("GET", deno), let_in("POST", deno)), (NONE, BOTH));
+        for page in ["Sec-Fetch-Site: same-origin\r\n", "Origin: http://ios.prod.svc\r\n"] {
+            assert_eq!(let_in("POST", &format!("{node}{page}")), NONE, "{page}");
         }
     }
 
