@@ -242,6 +242,7 @@ fn config_of(file: &ClusterFile, id: NodeId, data: PathBuf) -> ServerConfig {
         limits: file.limits,
         http,
         etcd,
+        etcd_version: file.etcd_version,
         language: file.application.clone(),
         data,
         persistence: file.persistence,

@@ -71,6 +71,8 @@ pub struct ServerConfig {
     pub http: Option<HttpConfig>,
     /// The port for clients of etcd, if there is one.
     pub etcd: Option<EtcdConfig>,
+    /// The version of etcd that these two ports report.
+    pub etcd_version: ios_gateway::Version,
     /// The service whose language text commands use.
     pub language: Application,
     /// The data directory, which must be formatted.

@@ -28,6 +28,7 @@ use ios_core::{
     service::{Application, store::Store},
     time::Span,
 };
+use ios_gateway::Version;
 use members::{addresses, check_listen, is_wildcard, read_members};
 use runtime::{disk::Persistence, etcd::tls::TlsFiles, server::ClientLimits};
 use std::{collections::BTreeMap, path::Path};
@@ -52,6 +53,9 @@ pub struct ClusterFile {
     pub max_state_bytes: Option<u64>,
     /// The files with which the port for clients of etcd speaks TLS.
     pub tls: Option<TlsFiles>,
+    /// The version of etcd that this member reports to clients of etcd. Raise it for a client that refuses older ones.
+    /// It changes nothing in what Ios serves.
+    pub etcd_version: Version,
     /// With "auto", a member whose data directory is empty joins the running cluster and takes the vote of its old
     /// disk; `--init` is refused. This is off by default, because a wrong path or a disk that is not mounted looks like
     /// a lost disk, and the real one would lose its vote for good.
@@ -143,6 +147,8 @@ impl ClusterFile {
         let mut tls = None;
         let mut node = root.section("node")?;
         let (replace, replace_after) = read_replacement(&mut node)?;
+        let mut etcd_version = Version::default();
+        node.set("etcd_version", &mut etcd_version)?;
         let limits = read_node(&document, node, &mut options, &mut max_state_bytes, &mut tls)?;
         read_timing(root.section("timing")?, &mut options)?;
         read_journal(root.section("journal")?, &mut options, &mut persistence)?;
@@ -180,6 +186,7 @@ impl ClusterFile {
             limits,
             max_state_bytes,
             tls,
+            etcd_version,
             replace,
             replace_after,
         };

@@ -34,7 +34,7 @@ const SECTIONS: [(&str, &str); 6] = [
 fn field<'k>(section: &str, key: &'k str) -> (&'static str, &'static str, &'k str) {
     match (section, key) {
         ("cluster", _) => (CONFIGURATION, "struct ConfigurationDraft", key),
-        ("node", "max_state_bytes" | "replace" | "replace_after") => (FILE, "struct ClusterFile", key),
+        ("node", "max_state_bytes" | "replace" | "replace_after" | "etcd_version") => (FILE, "struct ClusterFile", key),
         ("node", "clients_max") => (LIMITS, "struct ClientLimits", "connections"),
         ("node", "clients_memory" | "clients_idle") => (LIMITS, "struct ClientLimits", &key["clients_".len()..]),
         ("node", "etcd_certificate" | "etcd_key" | "etcd_client_ca") => (TLS, "struct TlsFiles", &key["etcd_".len()..]),

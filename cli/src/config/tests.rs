@@ -106,6 +106,7 @@ level = 1
 reads_max = 15
 slow_request = "22ms"
 max_state_bytes = 20
+etcd_version = "3.6.5"
 etcd_certificate = "a.pem"
 etcd_key = "b.pem"
 etcd_client_ca = "c.pem"
@@ -174,6 +175,7 @@ fn every_key_sets_its_option() {
     assert_eq!(file.max_state_bytes, Some(20));
     let tls = TlsFiles { certificate: "a.pem".into(), key: "b.pem".into(), client_ca: Some("c.pem".into()) };
     assert_eq!(file.tls, Some(tls));
+    assert_eq!(file.etcd_version.to_string(), "3.6.5");
     assert_eq!(file.limits, ClientLimits { connections: 21, memory: 22_000_000, idle: Span::secs(23) });
 }
 

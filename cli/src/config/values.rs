@@ -8,6 +8,7 @@ use ios_core::{
     time::Span,
     units,
 };
+use ios_gateway::Version;
 use runtime::disk::Persistence;
 use std::{fmt, path::PathBuf};
 use toml::de::DeValue;
@@ -252,6 +253,16 @@ impl TomlValue for OptionalPath {
     }
     fn write(&self) -> Option<String> {
         self.0.as_ref().and_then(|path| quoted(path.display()))
+    }
+}
+
+impl TomlValue for Version {
+    const EXPECTED: &'static str = "a version of etcd in quotes, such as \"3.5.30\"";
+    fn read(value: &DeValue<'_>) -> Result<Self, String> {
+        String::read(value)?.parse()
+    }
+    fn write(&self) -> Option<String> {
+        quoted(self)
     }
 }
 

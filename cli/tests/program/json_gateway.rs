@@ -2,7 +2,7 @@
 
 use crate::{
     fixture::Cluster,
-    http::{ask, expect},
+    http::{ask, expect, get},
 };
 use std::{
     io::{Read, Write},
@@ -50,4 +50,19 @@ fn a_watch_in_json_gets_events_as_they_come() {
     wait_for(r#""created":true}}"#);
     cluster.ios(&["put", "a", "1"]);
     wait_for(r#""value":"MQ=="}}]}}"#);
+}
+
+/// `kubeadm` 1.34 reads `/version`, and refuses anything below 3.5.24.
+#[test]
+fn the_version_of_etcd_is_current_and_can_be_set() {
+    for (settings, version, of_cluster) in
+        [("", "3.5.30", "3.5.0"), ("[node]\netcd_version = '3.6.5'", "3.6.5", "3.6.0")]
+    {
+        let cluster = Cluster::start(1, settings);
+        cluster.leader();
+        let (_, page) = get(cluster.etcd_address(0), "/version");
+        assert!(page.starts_with(&format!(r#"{{"etcdserver":"{version}","etcdcluster":"{of_cluster}","#)), "{page}");
+        let (_, status) = post(cluster.etcd_address(0), "/v3/maintenance/status", "{}");
+        assert!(status.contains(&format!(r#""version":"{version}""#)), "{status}");
+    }
 }

@@ -10,6 +10,7 @@
 use crate::{
     error::{self, Error},
     messages::etcdserverpb::ResponseHeader,
+    version::Version,
 };
 use bytes::Bytes;
 use ios_core::{
@@ -204,6 +205,7 @@ struct State {
     now: Time,
     /// Of the URLs at which members speak the protocol of etcd.
     scheme: &'static str,
+    version: Version,
     member: Option<Member>,
     /// Bytes that one call may collect for a reply.
     reply_max: usize,
@@ -251,6 +253,7 @@ impl Calls {
         let state = State {
             now: Time::ZERO,
             scheme,
+            version: Version::default(),
             member: None,
             reply_max,
             last: 0,
@@ -268,6 +271,10 @@ impl Calls {
             needing_leader: 0,
             leaderless_since: None,
         }
+    }
+
+    pub fn set_version(&mut self, version: Version) {
+        self.state.borrow_mut().version = version;
     }
 
     pub fn len(&self) -> usize {
@@ -503,6 +510,11 @@ impl Call {
     /// `http` or `https`.
     pub fn scheme(&self) -> &'static str {
         self.state.borrow().scheme
+    }
+
+    /// The version of etcd that this member reports.
+    pub fn version(&self) -> Version {
+        self.state.borrow().version
     }
 
     /// The header of a reply. `revision` is the current one.

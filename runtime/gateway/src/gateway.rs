@@ -6,6 +6,7 @@ use crate::{
     error, services,
     shared_replies::SharedReplies,
     transport::{Connection, Event, OUTPUT_MAX, Protocol},
+    version::Version,
 };
 use bytes::Bytes;
 use http::{Request, Response};
@@ -96,6 +97,12 @@ impl Gateway {
     /// Lets browsers address this member by `names`.
     pub fn with_names(self, names: Names) -> Self {
         Self { names: Rc::new(names), ..self }
+    }
+
+    /// Reports this version of etcd to clients.
+    pub fn with_version(mut self, version: Version) -> Self {
+        self.calls.set_version(version);
+        self
     }
 
     pub fn names(&self) -> &Names {

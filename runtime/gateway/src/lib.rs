@@ -32,10 +32,11 @@ mod json;
 mod services;
 mod shared_replies;
 mod transport;
+mod version;
 #[cfg(test)]
 mod tests;
 
 pub use calls::{Action, Member};
 pub use gateway::{Gateway, HttpRequest, Limits};
 pub use grpc::percent_decoded;
-pub use services::{STORAGE_VERSION, VERSION};
+pub use version::Version;

@@ -51,6 +51,7 @@ impl Alone {
             limits: ClientLimits::default(),
             http: None,
             etcd: None,
+            etcd_version: ios_gateway::Version::default(),
             language: "kv-store".parse().unwrap(),
             data: root.path().join("n0"),
             persistence: Persistence::None,

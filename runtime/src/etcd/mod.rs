@@ -41,7 +41,7 @@ use ios_core::{
     message::ClientResponse,
     time::{Span, Time},
 };
-use ios_gateway::{Action, Gateway, HttpRequest, Limits, Member, browsers::Names};
+use ios_gateway::{Action, Gateway, HttpRequest, Limits, Member, Version, browsers::Names};
 use mio::{Interest, Registry, event::Event, net::TcpListener};
 use sessions::Sessions;
 use std::{
@@ -121,6 +121,7 @@ pub(crate) struct EtcdPort {
     listeners: Vec<Listener>,
     connections_max: usize,
     gateway: Gateway,
+    version: Version,
     text_commands: TextCommands,
     /// Commands over HTTP without an outcome: the connection and stream of each, and the form of its answer.
     commands: BTreeMap<u64, (u64, u32, Form)>,
@@ -147,7 +148,9 @@ impl EtcdPort {
     pub(crate) fn of(config: &ServerConfig, connections_max: usize, seed: u64, now: Time) -> Self {
         let text_commands = TextCommands::new(config.language.clone(), &config.options);
         let scheme = if config.etcd.as_ref().is_some_and(|etcd| etcd.tls.is_some()) { "https" } else { "http" };
-        Self::new((scheme, config.clients.clone()), names(config), text_commands, connections_max, seed, now)
+        let port =
+            Self::new((scheme, config.clients.clone()), names(config), text_commands, connections_max, seed, now);
+        Self { gateway: port.gateway.with_version(config.etcd_version), version: config.etcd_version, ..port }
     }
 
     /// `scheme` is that of the members' URLs, and `clients` this member's own address for clients.
@@ -164,6 +167,7 @@ impl EtcdPort {
             listeners: Vec::new(),
             connections_max,
             gateway: Gateway::new(scheme, limits).with_names(names),
+            version: Version::default(),
             text_commands,
             commands: BTreeMap::new(),
             last_command: FIRST_COMMAND,
@@ -278,7 +282,8 @@ impl EtcdPort {
                 watches: self.gateway.watches(),
                 responses: self.gateway.responses(),
             };
-            let page = http::page(&request, page_data, traffic, &self.text_commands.language, self.gateway.names());
+            let language = &self.text_commands.language;
+            let page = http::page(&request, page_data, traffic, language, self.gateway.names(), self.version);
             let response = match page {
                 Page::Ready(response) => response,
                 Page::Ask(_) if self.gateway.is_crowded() => {
@@ -307,7 +312,7 @@ impl EtcdPort {
         while self.gateway.is_active() {
             self.gateway.turn_without_member(now);
             for HttpRequest { connection, stream, request } in self.gateway.take_requests() {
-                self.gateway.respond_to(connection, stream, http::while_opening(&request).into_http());
+                self.gateway.respond_to(connection, stream, http::while_opening(&request, self.version).into_http());
             }
             self.take_output(now);
         }

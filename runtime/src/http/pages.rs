@@ -11,7 +11,7 @@ use bytes::Bytes;
 use http::{Method, Request};
 use ios_core::service::Application;
 use ios_gateway::{
-    STORAGE_VERSION,
+    Version,
     browsers::{self, Names},
 };
 
@@ -33,6 +33,7 @@ pub(crate) fn page(
     traffic: Traffic<'_>,
     language: &Application,
     names: &Names,
+    etcd_version: Version,
 ) -> Page {
     let path = request.uri().path();
     let is_key = path.starts_with(keys::PREFIX);
@@ -65,18 +66,18 @@ pub(crate) fn page(
             readyz(request.uri().query().unwrap_or_default().split('&').any(|word| word == "verbose"), page_data)
         }
         "/health" => health(page_data),
-        "/version" => version(),
+        "/version" => version(etcd_version),
         _ => Response::text(404, format!("nothing is here; {PATHS}")),
     };
     Page::Ready(response)
 }
 
 /// The response to any request while the member is starting. Metrics would be wrong, so they are not served.
-pub(crate) fn while_opening(request: &Request<Bytes>) -> Response {
+pub(crate) fn while_opening(request: &Request<Bytes>, etcd_version: Version) -> Response {
     const WHY: &str = "opening: this member is reading its state or waiting for its own address";
     match request.uri().path() {
         "/livez" => Response::text(200, "ok"),
-        "/version" => version(),
+        "/version" => version(etcd_version),
         "/health" => {
             Response::text(503, format!("{{\"health\":\"false\",\"reason\":\"{WHY}\"}}")).typed("application/json")
         }
@@ -88,9 +89,9 @@ pub(crate) fn while_opening(request: &Request<Bytes>) -> Response {
 }
 
 /// The format of etcd, with the version of Ios besides.
-fn version() -> Response {
-    let version = ios_gateway::VERSION;
-    let body = format!("{{\"etcdserver\":\"{version}\",\"etcdcluster\":\"{STORAGE_VERSION}\",\"ios\":\"{VERSION}\"}}");
+fn version(version: Version) -> Response {
+    let cluster = version.of_cluster();
+    let body = format!("{{\"etcdserver\":\"{version}\",\"etcdcluster\":\"{cluster}\",\"ios\":\"{VERSION}\"}}");
     Response::text(200, body).typed("application/json")
 }
 

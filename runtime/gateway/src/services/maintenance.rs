@@ -1,7 +1,7 @@
 //! The service `Maintenance`. Ios has nothing to defragment and no alarms, so those methods have little to do.
 //! `Snapshot` sends a [backup](crate::backup).
 
-use super::{STORAGE_VERSION, VERSION, outcome, request};
+use super::{outcome, request};
 use crate::{
     backup::{Checksum, Head, Progress},
     calls::{Call, Member},
@@ -32,7 +32,7 @@ pub async fn status(call: &Call, _: StatusRequest) -> Result<StatusResponse, Err
         let errors = status.leader.is_none().then(|| error::NO_LEADER.text.into_owned());
         StatusResponse {
             header: call.header(status.revision),
-            version: VERSION.to_owned(),
+            version: call.version().to_string(),
             db_size: member.state_bytes.cast_signed(),
             leader: status.leader.map_or(0, Member::id_of),
             raft_index: status.commit_index.0,
@@ -41,7 +41,7 @@ pub async fn status(call: &Call, _: StatusRequest) -> Result<StatusResponse, Err
             errors: errors.into_iter().collect(),
             db_size_in_use: member.state_bytes.cast_signed(),
             is_learner: false,
-            storage_version: STORAGE_VERSION.to_owned(),
+            storage_version: call.version().of_cluster().to_string(),
             db_size_quota: 0,
             downgrade_info: None,
         }
@@ -128,7 +128,7 @@ pub async fn snapshot(call: &Call) -> Result<(), Error> {
     let (mut checksum, mut left) = (Checksum::default(), snapshot.seal.length);
     let send = async |blob: Bytes, remaining_bytes: u64| {
         let header = call.header(snapshot.revision);
-        call.send(&SnapshotResponse { header, remaining_bytes, blob, version: VERSION.to_owned() }).await;
+        call.send(&SnapshotResponse { header, remaining_bytes, blob, version: call.version().to_string() }).await;
     };
     let head = head.line();
     checksum.add(head.as_bytes());

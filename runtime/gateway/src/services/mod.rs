@@ -24,12 +24,6 @@ use ios_core::service::store::{self, Keys, Operation, Pair, Reply, codec::encode
 use prost::Message;
 use std::pin::Pin;
 
-/// The version of etcd whose protocol is served. Clients choose by it what to use: Kubernetes, for example, asks for
-/// the progress of watches only from 3.5.13 on.
-pub const VERSION: &str = "3.5.21";
-/// The version of the protocol that etcd calls its storage version.
-pub const STORAGE_VERSION: &str = "3.5.0";
-
 type Serving = Pin<Box<dyn Future<Output = Result<(), Error>>>>;
 
 /// The function that serves a method, by the path of its requests.

@@ -1,0 +1,43 @@
+//! The version of etcd that a member reports. Clients choose by it what to use, and some refuse old ones: Kubernetes
+//! asks for the progress of watches only from 3.5.13 on, and `kubeadm` 1.34 demands 3.5.24.
+
+use std::{fmt, str::FromStr};
+
+/// A release of etcd 3.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Version {
+    minor: u16,
+    patch: u16,
+}
+
+impl Version {
+    /// The first release of this minor version, which etcd reports as the version of the cluster and of its storage.
+    pub fn of_cluster(self) -> Self {
+        Self { patch: 0, ..self }
+    }
+}
+
+impl Default for Version {
+    /// The release that Ios is compared with.
+    fn default() -> Self {
+        Self { minor: 5, patch: 30 }
+    }
+}
+
+impl fmt::Display for Version {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "3.{}.{}", self.minor, self.patch)
+    }
+}
+
+impl FromStr for Version {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let parse = || {
+            let (minor, patch) = text.strip_prefix("3.")?.split_once('.')?;
+            Some(Self { minor: minor.parse().ok()?, patch: patch.parse().ok()? })
+        };
+        parse().ok_or_else(|| format!("{text:?} is not of the form 3.MINOR.PATCH"))
+    }
+}
