@@ -357,8 +357,39 @@ fn readiness_reports_the_failed_check() {
     let mut side = side(status(|_| ()));
     side.lag = Some(4096);
     let verbose = "[+]running ok\n[+]leader-known ok\n[+]leader-heard ok\n[+]caught-up ok\n[+]writable ok\nok\n";
-    assert_eq!(side.get("/readyz?verbose"), (200, verbose.to_owned()));
+    let of_etcd = "[+]data_corruption ok\n[+]serializable_read ok\n[+]linearizable_read ok\n[+]non_learner ok\n";
+    assert_eq!(side.get("/readyz?verbose"), (200, format!("{of_etcd}{verbose}")));
     assert_eq!(side.get("/health"), (200, "{\"health\":\"true\",\"reason\":\"\"}\n".to_owned()));
+}
+
+#[test]
+fn probes_take_the_names_and_parameters_of_etcd() {
+    let mut side = side(status(|status| status.leader = None));
+    for (path, expected) in [
+        ("/readyz/linearizable_read", 503),
+        ("/readyz/linearizable_read?exclude=linearizable_read", 503),
+        ("/readyz/leader-known", 503),
+        ("/readyz/serializable_read", 200),
+        ("/readyz/data_corruption", 200),
+        ("/readyz/non_learner", 200),
+        ("/readyz/nothing", 404),
+        ("/readyz/", 404),
+        ("/readyzz", 404),
+        ("/readyz?exclude=linearizable_read", 200),
+        ("/readyz?exclude=leader-known&exclude=leader-heard", 200),
+        ("/readyz?exclude=leader-known&exclude=nothing", 503),
+        ("/livez/serializable_read", 200),
+        ("/livez/linearizable_read", 404),
+        ("/health?exclude=NOSPACE&serializable=true", 200),
+        ("/health?serializable=false", 503),
+    ] {
+        assert_eq!(side.get(path).0, expected, "{path}");
+    }
+    assert_eq!(side.get("/livez?verbose=1").1, "[+]serializable_read ok\nok\n");
+    assert_eq!(side.get("/livez?verbose&exclude=serializable_read").1, "ok\n");
+    assert_eq!(side.get("/readyz/non_learner?verbose").1, "[+]non_learner ok\nok\n");
+    (side.status.role, side.status.unknown, side.lag) = ("learner".to_owned(), 1, None);
+    assert_eq!((side.get("/readyz/non_learner").0, side.get("/readyz/data_corruption").0), (503, 503));
 }
 
 #[test]

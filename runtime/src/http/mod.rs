@@ -9,6 +9,7 @@ mod keys;
 mod metrics;
 mod page_data;
 mod pages;
+mod probes;
 mod response;
 
 pub(crate) use command::{Form, answer};

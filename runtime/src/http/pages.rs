@@ -5,10 +5,11 @@ use super::{
     command::{self, Command},
     keys, metrics,
     page_data::{PageData, Traffic},
+    probes,
     response::Response,
 };
 use bytes::Bytes;
-use http::{Method, Request};
+use http::{Method, Request, Uri};
 use ios_core::service::Application;
 use ios_gateway::{
     Version,
@@ -54,18 +55,17 @@ pub(crate) fn page(
         });
         return checked.map_or_else(Page::Ready, Page::Ask);
     }
-    let response = match path {
+    let probe = ["/livez", "/readyz"].into_iter().find(|probe| probes::is_below(path, probe));
+    let response = match probe.unwrap_or(path) {
         "/metrics" | "/livez" | "/readyz" | "/health" | "/version"
             if ![Method::GET, Method::HEAD].contains(request.method()) =>
         {
             Response::text(405, format!("{path} is read with GET or HEAD")).with("Allow", "GET, HEAD, OPTIONS")
         }
         "/metrics" => Response::text(200, metrics::page(page_data, traffic)).typed(metrics::CONTENT_TYPE),
-        "/livez" => Response::text(200, "ok"),
-        "/readyz" => {
-            readyz(request.uri().query().unwrap_or_default().split('&').any(|word| word == "verbose"), page_data)
-        }
-        "/health" => health(page_data),
+        "/livez" => probes::livez(request.uri()),
+        "/readyz" => probes::readyz(request.uri(), page_data),
+        "/health" => health(request.uri(), page_data),
         "/version" => version(etcd_version),
         _ => Response::text(404, format!("nothing is here; {PATHS}")),
     };
@@ -76,7 +76,7 @@ pub(crate) fn page(
 pub(crate) fn while_opening(request: &Request<Bytes>, etcd_version: Version) -> Response {
     const WHY: &str = "opening: this member is reading its state or waiting for its own address";
     match request.uri().path() {
-        "/livez" => Response::text(200, "ok"),
+        path if probes::is_below(path, "/livez") => probes::livez(request.uri()),
         "/version" => version(etcd_version),
         "/health" => {
             Response::text(503, format!("{{\"health\":\"false\",\"reason\":\"{WHY}\"}}")).typed("application/json")
@@ -95,27 +95,9 @@ fn version(version: Version) -> Response {
     Response::text(200, body).typed("application/json")
 }
 
-fn readyz(verbose: bool, page_data: &PageData<'_>) -> Response {
-    let checks = page_data.checks();
-    let failed: Vec<&str> = checks.iter().filter(|check| check.failed.is_some()).map(|check| check.name).collect();
-    let status = if failed.is_empty() { 200 } else { 503 };
-    let verdict = match failed.is_empty() {
-        true => "ok".to_owned(),
-        false => format!("not ready: {}", failed.join(", ")),
-    };
-    if !verbose {
-        return Response::text(status, verdict);
-    }
-    let lines = checks.iter().map(|check| match &check.failed {
-        None => format!("[+]{} ok\n", check.name),
-        Some(why) => format!("[-]{} failed: {why}\n", check.name),
-    });
-    Response::text(status, format!("{}{verdict}", lines.collect::<String>()))
-}
-
 /// The format of etcd, where `health` is a string, not a boolean.
-fn health(page_data: &PageData<'_>) -> Response {
-    let failed = page_data.checks().into_iter().find_map(|check| check.failed);
+fn health(uri: &Uri, page_data: &PageData<'_>) -> Response {
+    let failed = probes::included(uri, page_data).into_iter().find_map(|check| check.failed);
     let (status, health) = if failed.is_none() { (200, "true") } else { (503, "false") };
     // The reason is one of our own messages, so nothing in it needs escaping.
     let body = format!("{{\"health\":\"{health}\",\"reason\":\"{}\"}}", failed.unwrap_or_default());

@@ -1,0 +1,102 @@
+//! `/readyz` and `/livez` in etcd's form: all checks, or one by `/readyz/NAME`, with `?verbose` and `?exclude=NAME`.
+//!
+//! Each check of etcd stands for a group of the checks in [`PageData::checks`], so that its probes work unchanged.
+
+use super::{
+    page_data::{Check, PageData},
+    response::Response,
+};
+use http::Uri;
+
+const DATA_CORRUPTION: &str = "data_corruption";
+const SERIALIZABLE_READ: &str = "serializable_read";
+const LINEARIZABLE_READ: &str = "linearizable_read";
+const NON_LEARNER: &str = "non_learner";
+
+/// The check of etcd that fails if this one does. A member that answers at all serves serializable reads.
+fn group(check: &Check, page_data: &PageData<'_>) -> Option<&'static str> {
+    let status = &page_data.report.status;
+    match check.name {
+        "running" if status.role == "learner" => Some(NON_LEARNER),
+        "caught-up" if status.log_incomplete || status.unknown > 0 => Some(DATA_CORRUPTION),
+        "writable" => None,
+        _ => Some(LINEARIZABLE_READ),
+    }
+}
+
+/// The values of a parameter in the query. One without `=` has the empty value.
+fn values<'a>(uri: &'a Uri, name: &'a str) -> impl Iterator<Item = &'a str> {
+    let pairs = uri.query().unwrap_or_default().split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+    pairs.filter(move |(key, _)| *key == name).map(|(_, value)| value)
+}
+
+/// Whether the query excludes a check. `/health` of etcd names alarms in capitals, and has `serializable=true` for a
+/// check that needs no quorum.
+fn is_excluded(uri: &Uri, name: &str) -> bool {
+    let is_local = uri.path() == "/health" && values(uri, "serializable").any(|value| value == "true");
+    values(uri, "exclude").any(|value| value.eq_ignore_ascii_case(name))
+        || (is_local && [LINEARIZABLE_READ, NON_LEARNER].contains(&name))
+}
+
+/// The checks of readiness that the query excludes neither by their names nor by those of their groups.
+pub(super) fn included(uri: &Uri, page_data: &PageData<'_>) -> Vec<Check> {
+    let is_in =
+        |check: &Check| !group(check, page_data).into_iter().chain([check.name]).any(|name| is_excluded(uri, name));
+    page_data.checks().into_iter().filter(is_in).collect()
+}
+
+/// Whether a path is `page` or one below it.
+pub(super) fn is_below(path: &str, page: &str) -> bool {
+    path.strip_prefix(page).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+pub(super) fn readyz(uri: &Uri, page_data: &PageData<'_>) -> Response {
+    let of_etcd = |own: &[Check]| {
+        [DATA_CORRUPTION, SERIALIZABLE_READ, LINEARIZABLE_READ, NON_LEARNER].map(|name| {
+            let mut members = own.iter().filter(|check| group(check, page_data) == Some(name));
+            Check { name, failed: members.find_map(|check| check.failed.clone()) }
+        })
+    };
+    if let Some(name) = uri.path().strip_prefix("/readyz/") {
+        let own = page_data.checks();
+        return one(uri, name, of_etcd(&own).into_iter().chain(own).collect());
+    }
+    let own = included(uri, page_data);
+    let groups = of_etcd(&own).into_iter().filter(|check| !is_excluded(uri, check.name));
+    respond(uri, &groups.collect::<Vec<_>>(), &own)
+}
+
+pub(super) fn livez(uri: &Uri) -> Response {
+    let mut checks = vec![Check { name: SERIALIZABLE_READ, failed: None }];
+    if let Some(name) = uri.path().strip_prefix("/livez/") {
+        return one(uri, name, checks);
+    }
+    checks.retain(|check| !is_excluded(uri, check.name));
+    respond(uri, &[], &checks)
+}
+
+/// The result of the check with this name. As in etcd, it cannot be excluded.
+fn one(uri: &Uri, name: &str, checks: Vec<Check>) -> Response {
+    let names: Vec<&str> = checks.iter().map(|check| check.name).collect();
+    match checks.into_iter().find(|check| check.name == name) {
+        Some(check) => respond(uri, &[], &[check]),
+        None => Response::text(404, format!("there is no such check; there are {}", names.join(", "))),
+    }
+}
+
+/// The verdict on `checks`. The `groups` are only listed.
+fn respond(uri: &Uri, groups: &[Check], checks: &[Check]) -> Response {
+    let failed: Vec<&str> = checks.iter().filter(|check| check.failed.is_some()).map(|check| check.name).collect();
+    let (status, verdict) = match failed.is_empty() {
+        true => (200, "ok".to_owned()),
+        false => (503, format!("not ready: {}", failed.join(", "))),
+    };
+    if values(uri, "verbose").next().is_none() {
+        return Response::text(status, verdict);
+    }
+    let lines = groups.iter().chain(checks).map(|check| match &check.failed {
+        None => format!("[+]{} ok\n", check.name),
+        Some(why) => format!("[-]{} failed: {why}\n", check.name),
+    });
+    Response::text(status, format!("{}{verdict}", lines.collect::<String>()))
+}
