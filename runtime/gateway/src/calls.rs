@@ -63,6 +63,8 @@ pub enum Action {
     /// Have the leader change the configuration. Its roster after that, or a refusal, comes back with this tag by
     /// [`crate::Gateway::respond`].
     Edit { tag: u64, edit: Box<Edit> },
+    /// Tell by [`crate::Gateway::respond`] whether this member is ready: `Done` with this tag, or a refusal.
+    CheckReadiness { tag: u64 },
 }
 
 /// What the gateway knows of its member.
@@ -742,6 +744,11 @@ impl Call {
     /// Has the leader change the configuration, and waits for the response.
     pub async fn edit(&self, edit: Edit) -> Result<ClientResponse, Error> {
         self.act(|tag| Action::Edit { tag, edit: Box::new(edit) }).await
+    }
+
+    /// Whether this member is ready for clients, as its driver judges it.
+    pub async fn is_ready(&self) -> Result<bool, Error> {
+        Ok(matches!(self.act(|tag| Action::CheckReadiness { tag }).await?, ClientResponse::Done { .. }))
     }
 
     async fn act(&self, action: impl FnOnce(u64) -> Action) -> Result<ClientResponse, Error> {

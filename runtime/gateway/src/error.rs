@@ -87,6 +87,7 @@ pub(crate) const NO_LEADER_KEY: Error = Error::new(InvalidArgument, "\"leader\" 
 pub(crate) const SESSION_EXPIRED: Error = Error::new(Code::Unknown, "mutex: session is expired");
 pub(crate) const CANCELLED: Error = Error::new(Code::Cancelled, "cancelled by the client");
 pub(crate) const UNKNOWN_METHOD: Error = Error::new(Unimplemented, "this method is not served");
+pub(crate) const UNKNOWN_SERVICE: Error = Error::new(NotFound, "unknown service");
 pub(crate) const NO_PATH: Error = Error::new(NotFound, "Not Found");
 pub(crate) const NO_HOST: Error = Error::new(InvalidArgument, "an HTTP/1.1 request must have exactly one Host header");
 pub(crate) const NO_POST: Error = Error::new(Unimplemented, "Method Not Allowed");

@@ -38,7 +38,7 @@ use ios_core::{
     ids::ConnectionId,
     interface::Input,
     membership::Addresses,
-    message::ClientResponse,
+    message::{ClientResponse, Refusal, RequestKey},
     time::{Span, Time},
 };
 use ios_gateway::{Action, Gateway, HttpRequest, Limits, Member, Version, browsers::Names};
@@ -126,6 +126,8 @@ pub(crate) struct EtcdPort {
     /// Commands over HTTP without an outcome: the connection and stream of each, and the form of its answer.
     commands: BTreeMap<u64, (u64, u32, Form)>,
     last_command: u64,
+    /// Tags of the calls that wait to learn whether this member is ready.
+    readiness_checks: Vec<u64>,
     /// Connections closed to make room for others.
     evicted: u64,
     evictions: LogLimiter,
@@ -171,6 +173,7 @@ impl EtcdPort {
             text_commands,
             commands: BTreeMap::new(),
             last_command: FIRST_COMMAND,
+            readiness_checks: Vec::new(),
             evicted: 0,
             evictions: LogLimiter::default(),
             sessions: Sessions::new(FIRST_SESSION, seed, now),
@@ -254,6 +257,7 @@ impl EtcdPort {
                 Action::Edit { tag, edit } => {
                     self.editor.begin(now, tag, *edit).into_iter().for_each(|refused| self.gateway.respond(refused));
                 }
+                Action::CheckReadiness { tag } => self.readiness_checks.push(tag),
                 submit => self.sessions.submit(now, submit, node),
             }
         }
@@ -270,11 +274,17 @@ impl EtcdPort {
 
     /// Whether requests wait for [`EtcdPort::answer`].
     pub(crate) fn has_requests(&self) -> bool {
-        self.gateway.has_requests()
+        self.gateway.has_requests() || !self.readiness_checks.is_empty()
     }
 
     /// Answers all requests that are no calls of etcd, pages from `page_data` and commands through the node.
     pub(crate) fn answer(&mut self, now: Time, page_data: &PageData<'_>, node: &mut VecDeque<Input>) {
+        for tag in std::mem::take(&mut self.readiness_checks) {
+            self.gateway.respond(match http::is_ready(page_data) {
+                true => ClientResponse::Done { tag },
+                false => ClientResponse::Refused { request: RequestKey::Tag(tag), refusal: Refusal::NotReady },
+            });
+        }
         for HttpRequest { connection, stream, request } in self.gateway.take_requests() {
             let traffic = Traffic {
                 connections: self.sockets.len(),

@@ -15,6 +15,7 @@ mod response;
 pub(crate) use command::{Form, answer};
 pub(crate) use page_data::{PageData, Traffic};
 pub(crate) use pages::{Page, page, while_opening};
+pub(crate) use probes::is_ready;
 pub(crate) use response::Response;
 
 use ios_core::ids::NodeId;

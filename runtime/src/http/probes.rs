@@ -45,6 +45,11 @@ pub(super) fn included(uri: &Uri, page_data: &PageData<'_>) -> Vec<Check> {
     page_data.checks().into_iter().filter(is_in).collect()
 }
 
+/// Whether `/readyz` answers with 200.
+pub(crate) fn is_ready(page_data: &PageData<'_>) -> bool {
+    page_data.checks().iter().all(|check| check.failed.is_none())
+}
+
 /// Whether a path is `page` or one below it.
 pub(super) fn is_below(path: &str, page: &str) -> bool {
     path.strip_prefix(page).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod elections;
+pub(crate) mod health;
 mod kv;
 mod leases;
 mod locks;
@@ -61,6 +62,9 @@ pub(crate) fn find(path: &str) -> Option<fn(Call) -> Serving> {
         "/etcdserverpb.Maintenance/Snapshot" => stream(maintenance::snapshot),
         "/etcdserverpb.Maintenance/MoveLeader" => unary(maintenance::move_leader),
         "/etcdserverpb.Auth/AuthStatus" => unary(auth_status),
+        "/grpc.health.v1.Health/Check" => unary(health::check),
+        "/grpc.health.v1.Health/List" => unary(health::list),
+        "/grpc.health.v1.Health/Watch" => stream(health::watch),
         "/v3lockpb.Lock/Lock" => unary(locks::lock),
         "/v3lockpb.Lock/Unlock" => unary(locks::unlock),
         "/v3electionpb.Election/Campaign" => unary(elections::campaign),

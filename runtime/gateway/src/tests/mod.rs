@@ -190,6 +190,10 @@ impl World {
                 self.gateway.respond(ClientResponse::Roster { tag, roster: Box::new(self.roster.clone()) });
             }
             Action::Edit { tag, edit } => self.gateway.respond(members::edit(&mut self.roster, tag, &edit)),
+            Action::CheckReadiness { tag } => self.gateway.respond(match self.leader {
+                Some(_) => ClientResponse::Done { tag },
+                None => ClientResponse::Refused { request: RequestKey::Tag(tag), refusal: Refusal::NotReady },
+            }),
             other => panic!("nobody asks for {other:?}"),
         }
     }

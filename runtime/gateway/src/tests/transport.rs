@@ -8,6 +8,7 @@ use crate::{
         PutRequest, PutResponse, RangeRequest, RangeResponse, SnapshotRequest, SnapshotResponse, StatusRequest,
         StatusResponse, WatchCreateRequest, WatchRequest, WatchResponse, watch_request::RequestUnion,
     },
+    services::health::{HealthCheckRequest, HealthCheckResponse, HealthListResponse},
 };
 use ios_core::{
     client::{Outcome, WhyUnknown},
@@ -195,4 +196,26 @@ fn a_connection_ends_if_only_its_client_could_go_on() {
     world.gateway.turn(world.now, world.member());
     const GOAWAY: u8 = 7;
     assert_eq!(world.gateway.take_output(CONNECTION)[3], GOAWAY);
+}
+
+#[test]
+fn the_health_service_follows_readiness() {
+    let mut world = World::new();
+    let check = |world: &mut World, service: &str| {
+        let response = world.call("/grpc.health.v1.Health/Check", &HealthCheckRequest { service: service.to_owned() });
+        response.map(|response: HealthCheckResponse| response.status)
+    };
+    let mut watch = world.open("/grpc.health.v1.Health/Watch", &[]);
+    watch.send(&HealthCheckRequest::default());
+    watch.close();
+    let mut next = |world: &mut World| {
+        world.wait(Span::secs(1));
+        watch.next::<HealthCheckResponse>(world).map(|response| response.status)
+    };
+    assert_eq!((next(&mut world), next(&mut world)), (Some(1), None));
+    assert_eq!((check(&mut world, ""), check(&mut world, "other")), (Ok(1), failure(5, "unknown service")));
+    world.leader = None;
+    assert_eq!((check(&mut world, ""), check(&mut world, "liveness"), next(&mut world)), (Ok(2), Ok(1), Some(2)));
+    let list: HealthListResponse = world.call("/grpc.health.v1.Health/List", &()).unwrap();
+    assert_eq!(list.statuses[""].status, 2);
 }

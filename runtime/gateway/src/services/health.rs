@@ -1,0 +1,74 @@
+//! The service `grpc.health.v1.Health`, which load balancers and the probes of Kubernetes call.
+//!
+//! The server as a whole, with the empty name, is serving if `/readyz` says so. etcd always answers that it is.
+
+use super::decode;
+use crate::{
+    calls::{Call, News},
+    error::{self, Error},
+};
+use ios_core::time::Span;
+use prost::Message;
+use std::collections::BTreeMap;
+
+/// The name for probes that restart a member. It is serving as long as the member answers, as `/livez`.
+const LIVENESS: &str = "liveness";
+const CHECK_EVERY: Span = Span::secs(1);
+
+const SERVING: i32 = 1;
+const NOT_SERVING: i32 = 2;
+const SERVICE_UNKNOWN: i32 = 3;
+
+#[derive(Message)]
+pub struct HealthCheckRequest {
+    #[prost(string, tag = "1")]
+    pub service: String,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct HealthCheckResponse {
+    #[prost(int32, tag = "1")]
+    pub status: i32,
+}
+
+#[derive(Message)]
+pub struct HealthListResponse {
+    #[prost(btree_map = "string, message", tag = "1")]
+    pub statuses: BTreeMap<String, HealthCheckResponse>,
+}
+
+async fn status(call: &Call, service: &str) -> Result<HealthCheckResponse, Error> {
+    let status = match service {
+        "" if !call.is_ready().await? => NOT_SERVING,
+        "" | LIVENESS => SERVING,
+        _ => SERVICE_UNKNOWN,
+    };
+    Ok(HealthCheckResponse { status })
+}
+
+pub async fn check(call: &Call, request: HealthCheckRequest) -> Result<HealthCheckResponse, Error> {
+    let response = status(call, &request.service).await?;
+    if response.status == SERVICE_UNKNOWN { Err(error::UNKNOWN_SERVICE) } else { Ok(response) }
+}
+
+pub async fn list(call: &Call, (): ()) -> Result<HealthListResponse, Error> {
+    let mut statuses = BTreeMap::new();
+    for service in ["", LIVENESS] {
+        statuses.insert(service.to_owned(), status(call, service).await?);
+    }
+    Ok(HealthListResponse { statuses })
+}
+
+/// Sends the status at once, and then whenever it has changed.
+pub async fn watch(call: &Call) -> Result<(), Error> {
+    let request: HealthCheckRequest = decode(call.message().await.ok_or(error::NO_MESSAGE)?)?;
+    let mut last = None;
+    loop {
+        let response = status(call, &request.service).await?;
+        if last.replace(response.status) != Some(response.status) {
+            call.send(&response).await;
+        }
+        let next = call.now() + CHECK_EVERY;
+        while !matches!(call.next(Some(next)).await, News::Timeout) {}
+    }
+}
