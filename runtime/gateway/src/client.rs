@@ -4,7 +4,7 @@
 //! [`Client::take_output`] returns the bytes to send. Then each [`Call`] tells whether it has a reply.
 
 use crate::{
-    error::{COMPACTED, Code},
+    error::{COMPACTED, COMPRESSED, Code},
     grpc::{self, PREFIX},
     transport::{Closed, Pipe},
 };
@@ -188,6 +188,9 @@ impl Call {
         let length = grpc::message_length(&self.arrived, REPLY_MAX);
         let length = length.map_err(|error| CallError::new(error.code, error.text))?;
         let Some(length) = length.filter(|length| *length <= self.arrived.len()) else { return Ok(None) };
+        if grpc::is_compressed(&self.arrived) {
+            return Err(CallError::new(COMPRESSED.code, COMPRESSED.text));
+        }
         let mut message = self.arrived.split_to(length);
         message.advance(PREFIX);
         Ok(Some(message))

@@ -97,7 +97,9 @@ pub(crate) const BAD_MEMBER_URLS: Error = Error::new(InvalidArgument, "etcdserve
 pub(crate) const NOT_LEARNER: Error = Error::new(FailedPrecondition, "etcdserver: can only promote a learner member");
 pub(crate) const BAD_MESSAGE: Error = Error::new(Code::Internal, "the message cannot be decoded");
 pub(crate) const NO_MESSAGE: Error = Error::new(Code::Internal, "the call has no request");
-pub(crate) const COMPRESSED: Error = Error::new(Unimplemented, "compressed messages are not supported");
+pub(crate) const COMPRESSED: Error =
+    Error::new(Code::Internal, "grpc: compressed flag set with identity or empty encoding");
+pub(crate) const INCOMPLETE_MESSAGE: Error = Error::new(Code::Internal, "the call ends within a message");
 pub(crate) const SNAPSHOT_REPLACED: Error =
     Error::new(Unavailable, "a newer snapshot has replaced this one before all of it was read; try again");
 pub(crate) const UNEXPECTED: Error = Error::new(Code::Internal, "the store's answer does not fit the request");

@@ -16,6 +16,10 @@ use std::{
     rc::Rc,
 };
 
+/// Bytes that one turn decompresses. gzip expands data up to a thousand times, so the limit on what the driver reads
+/// in one turn does not bound this work.
+const DECOMPRESSED_PER_TURN: usize = 4 << 20;
+
 /// Limits for all clients together.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limits {
@@ -57,6 +61,9 @@ pub struct Gateway {
     /// Connections that may have something to do.
     active: BTreeSet<u64>,
     unsent: BTreeSet<u64>,
+    /// Connections with compressed messages, and the one at which their rotation goes on.
+    compressed: BTreeSet<u64>,
+    decompress_next: u64,
     /// Bytes that each connection holds, if any, besides those inside its calls.
     held: BTreeMap<u64, usize>,
     closed: Vec<(u64, String)>,
@@ -81,6 +88,8 @@ impl Gateway {
             connections: BTreeMap::new(),
             active: BTreeSet::new(),
             unsent: BTreeSet::new(),
+            compressed: BTreeSet::new(),
+            decompress_next: 0,
             held: BTreeMap::new(),
             closed: Vec::new(),
             calls: Calls::new(scheme, limits.held / 4),
@@ -237,7 +246,7 @@ impl Gateway {
 
     /// Whether [`Gateway::turn`] has something to do now.
     pub fn is_active(&self) -> bool {
-        !self.active.is_empty() || self.calls.is_ready()
+        !self.active.is_empty() || !self.compressed.is_empty() || self.calls.is_ready()
     }
 
     /// When [`Gateway::turn`] is due even if nothing arrives.
@@ -263,7 +272,9 @@ impl Gateway {
 
     /// As [`Gateway::turn`], while the member is starting. Calls are refused.
     pub fn turn_without_member(&mut self, now: Time) {
+        let mut budget = DECOMPRESSED_PER_TURN;
         loop {
+            self.decompress(&mut budget);
             self.calls.run();
             self.deliver_replies();
             let active = std::mem::take(&mut self.active);
@@ -275,6 +286,21 @@ impl Gateway {
             }
         }
         self.limit_memory();
+    }
+
+    /// Delivers compressed messages of the connections in rotation, until `budget` is used up.
+    fn decompress(&mut self, budget: &mut usize) {
+        while *budget > 0
+            && let Some(number) = self.compressed.range(self.decompress_next..).chain(&self.compressed).next().copied()
+        {
+            self.compressed.remove(&number);
+            self.decompress_next = number + 1;
+            let Some(protocol) = self.protocol_mut(number) else { continue };
+            let mut events = Vec::new();
+            protocol.decompress(budget, &mut events);
+            events.into_iter().for_each(|event| self.handle(number, event));
+            self.active.insert(number);
+        }
     }
 
     /// Actions for the driver, in their order.
@@ -299,6 +325,9 @@ impl Gateway {
         let Some(connection) = self.connections.get_mut(&number) else { return };
         let mut events = Vec::new();
         let result = connection.advance(now, &mut events);
+        if result.is_ok() && connection.protocol().is_some_and(Protocol::has_compressed) {
+            self.compressed.insert(number);
+        }
         self.unsent.insert(number);
         for event in events {
             self.handle(number, event);

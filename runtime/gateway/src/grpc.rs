@@ -1,6 +1,8 @@
-//! The parts of gRPC that are the same for servers and clients: the prefix of messages, and the text of errors.
+//! The parts of gRPC that are the same for servers and clients: the prefix of messages, gzip, and the text of errors.
 
-use crate::error::{self, Error};
+use crate::error::{self, Code, Error};
+use flate2::bufread::GzDecoder;
+use std::io::Read;
 
 /// Bytes before each message: a flag, and the length.
 pub(crate) const PREFIX: usize = 5;
@@ -17,9 +19,29 @@ pub(crate) fn message_length(data: &[u8], most: usize) -> Result<Option<usize>, 
     let Some(([flag, length @ ..], _)) = data.split_first_chunk::<PREFIX>() else { return Ok(None) };
     let length = u32::from_be_bytes(*length) as usize;
     match flag {
-        0 if length > most => Err(Error::too_long(length, most)),
-        0 => Ok(Some(PREFIX + length)),
-        _ => Err(error::COMPRESSED),
+        2.. => Err(error::BAD_MESSAGE),
+        _ if length > most => Err(Error::too_long(length, most)),
+        _ => Ok(Some(PREFIX + length)),
+    }
+}
+
+/// Whether the message that begins here is compressed.
+pub(crate) fn is_compressed(data: &[u8]) -> bool {
+    data.first() == Some(&1)
+}
+
+/// Decompresses a message into `plain`. It stops after `most` bytes, whatever the message claims.
+pub(crate) fn gunzip(message: &[u8], most: usize, plain: &mut Vec<u8>) -> Result<(), Error> {
+    let mut decoder = GzDecoder::new(message).take(most as u64 + 1);
+    match decoder.read_to_end(plain) {
+        // A second member of gzip would be lost.
+        Ok(length) if length <= most && !decoder.get_ref().get_ref().is_empty() => Err(error::BAD_MESSAGE),
+        Ok(length) if length <= most => Ok(()),
+        Ok(_) => {
+            let text = format!("grpc: received message after decompression larger than max {most}");
+            Err(Error::with(Code::ResourceExhausted, text))
+        }
+        Err(why) => Err(Error::with(Code::Internal, format!("grpc: failed to decompress the received message: {why}"))),
     }
 }
 

@@ -119,6 +119,14 @@ pub(crate) trait Protocol {
     /// Answers an [`Event::Request`].
     fn respond(&mut self, stream: u32, response: Response<Bytes>);
 
+    /// Whether compressed messages wait for [`Protocol::decompress`].
+    fn has_compressed(&self) -> bool {
+        false
+    }
+
+    /// Delivers compressed messages until `budget`, in bytes, is used up.
+    fn decompress(&mut self, _budget: &mut usize, _events: &mut Vec<Event>) {}
+
     /// Does everything that can be done now.
     fn advance(&mut self, now: Time, events: &mut Vec<Event>) -> Result<(), Closed>;
 }

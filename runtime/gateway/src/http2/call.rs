@@ -2,7 +2,7 @@
 
 use super::send_part;
 use crate::{
-    error::{self, Error},
+    error::{self, Code, Error},
     grpc::{self, PREFIX},
     shared_replies::SharedReplies,
     transport::{Event, MESSAGE_MAX},
@@ -18,6 +18,8 @@ use std::{
 const GRPC: &str = "application/grpc";
 /// Messages up to this size are sent together with their prefix.
 const SMALL: usize = 4 << 10;
+/// Setting up the decompression of a message takes about as long as producing this many bytes.
+const GZIP_SETUP: usize = 16 << 10;
 
 /// Whether a request is a call of gRPC. Other clients take the status 200 of a failed call for success.
 pub(super) fn is_grpc<B>(request: &Request<B>) -> bool {
@@ -28,8 +30,10 @@ pub(super) fn is_grpc<B>(request: &Request<B>) -> bool {
 pub(super) struct Stream {
     /// `None` after the last message of the client.
     body: Option<RecvStream>,
-    /// The beginning of a message.
+    /// The beginning of a message, or a compressed message with everything after it.
     arrived: BytesMut,
+    /// Messages may be compressed.
+    has_gzip: bool,
     has_message: bool,
     respond: SendResponse<Bytes>,
     /// `None` until the first message of the reply.
@@ -48,15 +52,24 @@ impl Stream {
         events: &mut Vec<Event>,
     ) -> Self {
         let needs_leader = request.headers().get("hasleader").is_some_and(|value| value == "true");
-        events.push(Event::Open { stream, path: request.uri().path().to_owned(), needs_leader });
+        let encoding = request.headers().get("grpc-encoding").filter(|encoding| *encoding != "identity");
+        let has_gzip = encoding.is_some_and(|encoding| encoding == "gzip");
+        let end = encoding.filter(|_| !has_gzip).map(|encoding| {
+            let text = format!("grpc: Decompressor is not installed for grpc-encoding {encoding:?}");
+            Err(Error::with(Code::Unimplemented, text))
+        });
+        if end.is_none() {
+            events.push(Event::Open { stream, path: request.uri().path().to_owned(), needs_leader });
+        }
         Self {
-            body: Some(request.into_body()),
+            body: end.is_none().then(|| request.into_body()),
             arrived: BytesMut::new(),
+            has_gzip,
             has_message: false,
             respond,
             reply: None,
             unsent: VecDeque::new(),
-            end: None,
+            end,
         }
     }
 
@@ -78,37 +91,92 @@ impl Stream {
                 Poll::Ready(Some(Err(_))) => self.cancel(stream, error::CANCELLED, events),
                 Poll::Ready(None) => {
                     self.body = None;
-                    events.push(Event::End { stream });
+                    self.end_messages(stream, events);
                 }
             }
         }
     }
 
+    /// Reports the end of the client's messages, once all of them are delivered.
+    fn end_messages(&mut self, stream: u32, events: &mut Vec<Event>) {
+        if self.arrived.is_empty() {
+            events.push(Event::End { stream });
+        } else if !self.has_compressed() {
+            self.cancel(stream, error::INCOMPLETE_MESSAGE, events);
+        }
+    }
+
+    /// Whether a message waits for [`Stream::decompress`].
+    pub fn has_compressed(&self) -> bool {
+        grpc::is_compressed(&self.arrived)
+            && message_length(&self.arrived)
+                .is_ok_and(|length| length.is_some_and(|length| length <= self.arrived.len()))
+    }
+
+    /// Delivers the compressed message that waits, and the plain ones after it. Returns the work in bytes.
+    pub fn decompress(&mut self, stream: u32, events: &mut Vec<Event>) -> usize {
+        let length = message_length(&self.arrived).ok().flatten().expect("the message is complete");
+        let (compressed, mut plain) = (self.arrived.split_to(length), Vec::new());
+        let result = grpc::gunzip(&compressed[PREFIX..], MESSAGE_MAX, &mut plain);
+        let work = GZIP_SETUP + length + plain.len();
+        let result = result.and_then(|()| {
+            self.has_message = true;
+            events.push(Event::Message { stream, message: plain.into() });
+            self.take_arrived(stream, events)
+        });
+        match result {
+            Err(error) => self.cancel(stream, error, events),
+            Ok(()) if self.body.is_none() => self.end_messages(stream, events),
+            Ok(()) => {}
+        }
+        work
+    }
+
     /// Ends the call with an error, which the client may not want to know.
     fn cancel(&mut self, stream: u32, error: Error, events: &mut Vec<Event>) {
         self.body = None;
+        self.arrived = BytesMut::new();
         self.unsent.clear();
         self.end = Some(Err(error));
         events.push(Event::Cancel { stream });
     }
 
-    /// Takes the messages out of received data.
+    /// Takes the messages out of received data, up to the first compressed one.
     fn take(&mut self, stream: u32, mut data: Bytes, events: &mut Vec<Event>) -> Result<(), Error> {
-        if !self.arrived.is_empty() {
-            self.arrived.extend_from_slice(&data);
-            if message_length(&self.arrived)?.is_none_or(|length| self.arrived.len() < length) {
-                return Ok(());
-            }
-            data = std::mem::take(&mut self.arrived).freeze();
-        }
-        while let Some(length) = message_length(&data)?.filter(|length| *length <= data.len()) {
-            let mut message = data.split_to(length);
-            message.advance(PREFIX);
-            self.has_message = true;
-            events.push(Event::Message { stream, message });
+        // Most data has whole messages, which need no copy.
+        while self.arrived.is_empty()
+            && let Some(length) = self.plain_length(&data)?
+        {
+            self.deliver(stream, data.split_to(length), events);
         }
         self.arrived.extend_from_slice(&data);
+        self.take_arrived(stream, events)
+    }
+
+    fn take_arrived(&mut self, stream: u32, events: &mut Vec<Event>) -> Result<(), Error> {
+        while let Some(length) = self.plain_length(&self.arrived)? {
+            let message = self.arrived.split_to(length).freeze();
+            self.deliver(stream, message, events);
+        }
+        if self.arrived.is_empty() {
+            // The buffer is shared with the messages, and would keep their memory as long as the call runs.
+            self.arrived = BytesMut::new();
+        }
         Ok(())
+    }
+
+    /// The length of the first message with its prefix, if it is complete and not compressed.
+    fn plain_length(&self, data: &[u8]) -> Result<Option<usize>, Error> {
+        if grpc::is_compressed(data) && !self.has_gzip {
+            return Err(error::COMPRESSED);
+        }
+        Ok(message_length(data)?.filter(|length| *length <= data.len() && !grpc::is_compressed(data)))
+    }
+
+    fn deliver(&mut self, stream: u32, mut message: Bytes, events: &mut Vec<Event>) {
+        message.advance(PREFIX);
+        self.has_message = true;
+        events.push(Event::Message { stream, message });
     }
 
     /// Whether the client has to take a part of the reply, or to complete a message, before the call goes on.
@@ -182,6 +250,7 @@ impl Stream {
             None => {
                 let mut response = head();
                 response.headers_mut().extend(status);
+                response.headers_mut().insert("grpc-accept-encoding", HeaderValue::from_static("gzip"));
                 let _ = self.respond.send_response(response, true);
             }
         }

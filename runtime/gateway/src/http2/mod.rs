@@ -234,6 +234,18 @@ impl Protocol for Connection {
         }
     }
 
+    fn has_compressed(&self) -> bool {
+        self.calls.values().any(call::Stream::has_compressed)
+    }
+
+    fn decompress(&mut self, budget: &mut usize, events: &mut Vec<Event>) {
+        for (number, stream) in &mut self.calls {
+            if *budget > 0 && stream.has_compressed() {
+                *budget = budget.saturating_sub(stream.decompress(*number, events));
+            }
+        }
+    }
+
     fn advance(&mut self, now: Time, events: &mut Vec<Event>) -> Result<(), Closed> {
         let context = &mut Context::from_waker(Waker::noop());
         if let Stage::Greeting(greeting) = &mut self.stage {

@@ -15,7 +15,9 @@ use ios_core::{
     ids::Revision,
     time::Span,
 };
+use prost::Message;
 use sha2::{Digest, Sha256};
+use std::io::Write;
 
 #[test]
 fn bytes_may_arrive_one_by_one() {
@@ -32,7 +34,7 @@ fn bytes_may_arrive_one_by_one() {
 fn invalid_messages_end_their_call_only() {
     let mut world = World::new();
     let cases = [
-        (vec![1, 0, 0, 0, 0], 12, "compressed messages are not supported"),
+        (vec![1, 0, 0, 0, 0], 13, "grpc: compressed flag set with identity or empty encoding"),
         (vec![0, 0, 32, 0, 1], 8, "grpc: received message larger than max (2097153 vs. 2097152)"),
         (vec![0, 0, 0, 0, 1, 0xff], 13, "the message cannot be decoded"),
     ];
@@ -218,4 +220,71 @@ fn the_health_service_follows_readiness() {
     assert_eq!((check(&mut world, ""), check(&mut world, "liveness"), next(&mut world)), (Ok(2), Ok(1), Some(2)));
     let list: HealthListResponse = world.call("/grpc.health.v1.Health/List", &()).unwrap();
     assert_eq!(list.statuses[""].status, 2);
+}
+
+const GZIP: [(&str, &str); 1] = [("grpc-encoding", "gzip")];
+
+/// A compressed message with its prefix.
+fn gzipped(message: &[u8]) -> Vec<u8> {
+    let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+    encoder.write_all(message).unwrap();
+    let compressed = encoder.finish().unwrap();
+    [&[1], &crate::grpc::prefix(&compressed)[1..], &compressed].concat()
+}
+
+#[test]
+fn compressed_and_plain_messages_keep_their_order() {
+    for piece in [1, usize::MAX] {
+        let mut world = World::new();
+        world.piece = piece;
+        let create = |watch_id| {
+            let create = WatchCreateRequest { key: bytes("a"), watch_id, ..Default::default() };
+            WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
+        };
+        let mut call = world.open("/etcdserverpb.Watch/Watch", &GZIP);
+        call.send_bytes(gzipped(&create(1).encode_to_vec()));
+        call.send(&create(2));
+        call.send_bytes(gzipped(&create(3).encode_to_vec()));
+        call.close();
+        assert_eq!([(); 3].map(|()| call.next::<WatchResponse>(&mut world).unwrap().watch_id), [1, 2, 3]);
+    }
+}
+
+#[test]
+fn bad_compressed_messages_are_refused() {
+    let mut world = World::new();
+    let mut damaged = gzipped(b"\x0a\x01a");
+    *damaged.last_mut().unwrap() ^= 1;
+    for (encoding, message, code, words) in [
+        ("gzip", gzipped(&vec![0; (2 << 20) + 1]), 8, "after decompression larger than max"),
+        ("gzip", damaged, 13, "failed to decompress"),
+        ("gzip", gzipped(b"")[..9].to_vec(), 13, "ends within a message"),
+        ("snappy", gzipped(b""), 12, "not installed for grpc-encoding \"snappy\""),
+    ] {
+        let mut call = world.open("/etcdserverpb.KV/Put", &[("grpc-encoding", encoding)]);
+        call.send_bytes(message);
+        call.close();
+        assert_eq!(call.next::<PutResponse>(&mut world), None);
+        let failure = call.failure().unwrap();
+        assert!(failure.0 == code && failure.1.contains(words), "{failure:?}");
+    }
+    assert_eq!(world.put("a", "1"), 2);
+}
+
+#[test]
+fn one_turn_decompresses_only_a_share() {
+    let mut world = World::new();
+    world.run();
+    let put = PutRequest { key: bytes("a"), value: vec![0; 1 << 20].into(), ..Default::default() };
+    let message = gzipped(&put.encode_to_vec());
+    let mut calls: Vec<_> = (0..10).map(|_| world.open("/etcdserverpb.KV/Put", &GZIP)).collect();
+    calls.iter_mut().for_each(|call| call.send_bytes(message.clone()));
+    world.client.advance().unwrap();
+    world.gateway.receive(CONNECTION, &world.client.take_output());
+    let turn = |()| {
+        assert!(world.gateway.is_active());
+        world.gateway.turn(world.now, world.member());
+        world.gateway.take_actions().len()
+    };
+    assert_eq!([(); 3].map(turn), [4, 4, 2]);
 }
