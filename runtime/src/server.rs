@@ -8,7 +8,7 @@ use crate::{
     disk::{Disk, Files, Persistence},
     etcd::{
         self, EtcdConfig, EtcdPort,
-        tls::{BadFile, Certificates},
+        tls::{BadFile, Certificates, TlsFiles},
     },
     event_loop::{End, EventLoop, Interfaces, Resources},
     host_info::{Elections, HostInfo, Machine},
@@ -226,8 +226,8 @@ fn open<S: Service + Send>(
     let files_wanted = files_wanted(config.limits, if speaks_http { etcd::CONNECTIONS_MAX } else { 0 });
     let (limits, http_max) = limit_connections(config.limits, speaks_http, files_wanted);
     let tls = config.etcd.as_ref().and_then(|etcd| etcd.tls.clone());
-    let certificates = tls.map(Certificates::watch).transpose().map_err(ServerError::Tls)?;
     Directory::check_owner(&config.data).map_err(ServerError::Directory)?;
+    let certificates = tls.map(|files| watch_certificates(config, files)).transpose()?;
     let mut directory = Directory::open(&config.data).map_err(ServerError::Directory)?;
     let mut clock = Clock::default();
     let mut poll = Poll::new().map_err(system("make a poll"))?;
@@ -273,6 +273,11 @@ fn open<S: Service + Send>(
     let resources = Resources { clock, poll, timer, disk, stop: stop.clone(), slow, host_info };
     let interfaces = Interfaces { peers, clients, etcd: web };
     Ok((EventLoop::new(node, interfaces, resources), directory, waker))
+}
+
+fn watch_certificates(config: &ServerConfig, files: TlsFiles) -> Result<Certificates, ServerError> {
+    let address = config.options.addresses.get(&config.node).and_then(|addresses| addresses.etcd.as_deref());
+    Certificates::watch(files, address).map_err(ServerError::Tls)
 }
 
 /// Runs `work`, which has to be done before a server can start. Meanwhile the HTTP port answers that the member is

@@ -47,9 +47,10 @@ use sessions::Sessions;
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     io,
+    net::SocketAddr,
     time::Duration,
 };
-use tls::{Certificates, Session, TlsFiles};
+use tls::{Certificates, Session, TlsFiles, TlsStatus};
 
 /// Maximum number of connections at the same time.
 pub(crate) const CONNECTIONS_MAX: usize = 2048;
@@ -62,6 +63,8 @@ const SEND_WITHIN: Span = Span::secs(30);
 const CLOSE_WITHIN: Span = Span::secs(1);
 /// Silence after which the system checks whether a client still exists.
 const PROBE_AFTER: Duration = Duration::from_secs(30);
+/// Failed handshakes that are logged before the rate is limited. They may be those of different clients.
+const HANDSHAKES_LOGGED: u32 = 10;
 /// Numbers of local clients: that of the connection for watches and transfers, and the first one of the sessions.
 const DIRECT: u64 = 0;
 const FIRST_SESSION: u64 = 1;
@@ -94,6 +97,7 @@ struct Listener {
 
 struct Socket {
     pipe: Pipe,
+    address: SocketAddr,
     tls: Option<Session>,
     /// When data was last received or sent. While output waits, only sent data counts.
     active_at: Time,
@@ -143,6 +147,8 @@ pub(crate) struct EtcdPort {
     writable: BTreeSet<u64>,
     deadlines: Deadlines,
     setup_failures: LogLimiter,
+    handshake_failures: u64,
+    handshake_log: LogLimiter,
 }
 
 impl EtcdPort {
@@ -186,12 +192,19 @@ impl EtcdPort {
             writable: BTreeSet::new(),
             deadlines: Deadlines::default(),
             setup_failures: LogLimiter::default(),
+            handshake_failures: 0,
+            handshake_log: LogLimiter::after(HANDSHAKES_LOGGED),
         }
     }
 
     /// Also accepts connections from `listener`, which is registered with the poll. `kind` names it in log messages.
     pub(crate) fn listen(&mut self, listener: TcpListener, kind: &'static str, certificates: Option<Certificates>) {
         self.listeners.push(Listener { acceptor: Acceptor::new(listener, kind), certificates });
+    }
+
+    /// The state of the certificates, if this port speaks TLS.
+    pub(crate) fn tls_status(&self) -> Option<TlsStatus> {
+        self.listeners.iter().find_map(|listener| listener.certificates.as_ref()).map(Certificates::status)
     }
 
     /// Takes note that the poll reported waiting connections.
@@ -285,12 +298,15 @@ impl EtcdPort {
                 false => ClientResponse::Refused { request: RequestKey::Tag(tag), refusal: Refusal::NotReady },
             });
         }
+        let tls = self.tls_status();
         for HttpRequest { connection, stream, request } in self.gateway.take_requests() {
             let traffic = Traffic {
                 connections: self.sockets.len(),
                 evicted: self.evicted,
                 watches: self.gateway.watches(),
                 responses: self.gateway.responses(),
+                tls: tls.as_ref(),
+                handshake_failures: self.handshake_failures,
             };
             let language = &self.text_commands.language;
             let page = http::page(&request, page_data, traffic, language, self.gateway.names(), self.version);
@@ -406,7 +422,8 @@ impl EtcdPort {
                 }
             };
             tracing::debug!(connection = number, %address, "connection over HTTP");
-            let socket = Socket { pipe, tls, active_at: now, is_paused: false, is_closing: false, is_shut_down: false };
+            let socket =
+                Socket { pipe, address, tls, active_at: now, is_paused: false, is_closing: false, is_shut_down: false };
             self.sockets.insert(number, socket);
             self.gateway.connect(number);
             self.next += 1;
@@ -417,7 +434,7 @@ impl EtcdPort {
     fn close_longest_silent(&mut self, now: Time) {
         let idle = self.sockets.iter().filter(|(number, _)| !self.gateway.is_busy(**number));
         let Some((number, _)) = idle.min_by_key(|(_, socket)| socket.active_at) else { return };
-        self.close(*number, "it was silent for longest, and others need room");
+        self.close(now, *number, "it was silent for longest, and others need room");
         self.evicted += 1;
         if let Some(suppressed) = self.evictions.record(now) {
             let limit = self.connections_max;
@@ -443,7 +460,7 @@ impl EtcdPort {
             Some(at) if at <= now && self.gateway.retire(now, number) => {
                 self.deadlines.set(number, self.deadline_of(number));
             }
-            Some(at) if at <= now => self.close(number, "its time limit has passed"),
+            Some(at) if at <= now => self.close(now, number, "its time limit has passed"),
             at => self.deadlines.set(number, at),
         }
     }
@@ -455,7 +472,7 @@ impl EtcdPort {
             socket.is_paused = true;
             // A call may wait for ever, and then nothing else would show that its client is gone.
             if socket.pipe.has_ended() && gateway.has_call(number) {
-                self.close(number, "closed by the client");
+                self.close(now, number, "closed by the client");
             }
             return;
         }
@@ -480,11 +497,22 @@ impl EtcdPort {
             Ok(()) if socket.pipe.is_readable() => _ = self.readable.insert(number),
             Ok(()) => {}
             Err(Broken::Closed) if !is_closing => gateway.end_of_input(number),
-            Err(broken) => return self.close(number, &broken.to_string()),
+            Err(broken) => return self.close(now, number, &broken.to_string()),
         }
         if let Err(why) = decrypted {
             self.gateway.disconnect(number);
+            self.report_handshake(now, number);
             self.finish(now, number, &why);
+        }
+    }
+
+    /// Counts and logs the handshake of a connection that ends, if that has failed.
+    fn report_handshake(&mut self, now: Time, number: u64) {
+        let Some(Socket { address, tls: Some(tls), .. }) = self.sockets.get_mut(&number) else { return };
+        let Some(why) = tls.take_handshake_failure() else { return };
+        self.handshake_failures += 1;
+        if let Some(suppressed) = self.handshake_log.record(now) {
+            tracing::warn!(client = %address, suppressed, %why, "a TLS handshake has failed");
         }
     }
 
@@ -514,7 +542,7 @@ impl EtcdPort {
         loop {
             let queued = socket.pipe.queued();
             if let Err(broken) = socket.pipe.flush(None) {
-                return self.close(number, &broken.to_string());
+                return self.close(now, number, &broken.to_string());
             }
             if socket.pipe.queued() < queued {
                 socket.active_at = now;
@@ -538,7 +566,8 @@ impl EtcdPort {
         self.deadlines.set(number, self.deadline_of(number));
     }
 
-    fn close(&mut self, number: u64, why: &str) {
+    fn close(&mut self, now: Time, number: u64, why: &str) {
+        self.report_handshake(now, number);
         if self.sockets.remove(&number).is_none() {
             return;
         }

@@ -68,6 +68,7 @@ pub(super) fn page(page_data: &PageData<'_>, traffic: Traffic<'_>) -> String {
     log(&mut page, page_data);
     requests(&mut page, page_data);
     connections(&mut page, page_data, traffic);
+    tls(&mut page, traffic);
     disk(&mut page, page_data);
     machine(&mut page, page_data);
     let help = "Events inside the member since it started, by kind. For people who know the code: kinds may change.";
@@ -147,6 +148,15 @@ fn connections(page: &mut Page, page_data: &PageData<'_>, traffic: Traffic<'_>) 
     }
     let help = "Messages to other members that were dropped because a connection was too slow.";
     page.counter("ios_peer_messages_dropped_total", help, page_data.dropped);
+}
+
+fn tls(page: &mut Page, traffic: Traffic<'_>) {
+    let help = "When the certificate in use expires, or an intermediate one, since 1970. Infinite without TLS.";
+    let expires = traffic.tls.map_or("+Inf".to_owned(), |tls| tls.expires.to_string());
+    page.gauge("ios_tls_certificate_expiry_timestamp_seconds", help, expires);
+    let help = "Reads of the files for TLS, one each second, that found them changed and unusable.";
+    page.counter("ios_tls_reload_failures_total", help, traffic.tls.map_or(0, |tls| tls.reload_failures));
+    page.counter("ios_tls_handshake_failures_total", "TLS handshakes that failed.", traffic.handshake_failures);
 }
 
 fn disk(page: &mut Page, page_data: &PageData<'_>) {

@@ -1,6 +1,6 @@
 //! The data that pages are rendered from: the state of the node and the counters of the event loop.
 
-use crate::{disk::SyncTimes, host_info::HostInfo, notes::Counters};
+use crate::{disk::SyncTimes, etcd::tls::TlsStatus, host_info::HostInfo, notes::Counters};
 use ios_core::{
     histogram::Latencies,
     message::{Report, Status, Storage},
@@ -52,6 +52,9 @@ pub(crate) struct Traffic<'a> {
     pub(crate) evicted: u64,
     pub(crate) watches: usize,
     pub(crate) responses: &'a BTreeMap<u16, u64>,
+    /// `None` without TLS.
+    pub(crate) tls: Option<&'a TlsStatus>,
+    pub(crate) handshake_failures: u64,
 }
 
 /// One condition of readiness.

@@ -1,0 +1,178 @@
+//! The fields of an X.509 certificate (RFC 5280) that `rustls` does not show. It cannot read version 1 at all.
+
+use der::{
+    Decode, Reader, SliceReader,
+    asn1::{AnyRef, GeneralizedTime, UtcTime},
+};
+use rustls::pki_types::{CertificateDer, SignatureVerificationAlgorithm};
+use std::time::Duration;
+
+/// The tags of the optional fields `version` and `extensions`, and of a DNS name and an IP address among the names.
+const VERSION: u8 = 0xa0;
+const EXTENSIONS: u8 = 0xa3;
+const NAMES: [u8; 2] = [0x82, 0x87];
+/// Encoded object identifiers of extensions.
+const SUBJECT_ALT_NAME: &[u8] = &[0x55, 0x1d, 17];
+const BASIC_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 19];
+const NAME_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 30];
+const EXTENDED_KEY_USAGE: &[u8] = &[0x55, 0x1d, 37];
+/// Encoded object identifiers of extended key usages.
+pub(super) const SERVER_AUTH: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 1];
+pub(super) const CLIENT_AUTH: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 2];
+const ANY_USAGE: &[u8] = &[0x55, 0x1d, 37, 0];
+/// The encoded boolean `true`.
+const TRUE: &[u8] = &[1, 1, 0xff];
+
+#[derive(Clone, Default, Debug)]
+pub(super) struct Certificate {
+    pub der: Vec<u8>,
+    pub is_version_1: bool,
+    pub issuer: Vec<u8>,
+    pub subject: Vec<u8>,
+    /// The first and the last second of its validity, since 1970.
+    pub not_before: u64,
+    pub not_after: u64,
+    /// The encoded `SubjectPublicKeyInfo`.
+    pub key_info: Vec<u8>,
+    key_algorithm: Vec<u8>,
+    key: Vec<u8>,
+    /// The part that the issuer has signed.
+    signed: Vec<u8>,
+    signature_algorithm: Vec<u8>,
+    signature: Vec<u8>,
+    /// Its DNS names and IP addresses, encoded.
+    pub names: Vec<Vec<u8>>,
+    pub is_ca: bool,
+    pub has_name_constraints: bool,
+    /// `None` allows all.
+    usages: Option<Vec<Vec<u8>>>,
+}
+
+/// One value of DER.
+#[derive(Clone, Copy)]
+struct Element<'a> {
+    /// With its tag and length.
+    whole: &'a [u8],
+    content: &'a [u8],
+}
+
+/// The values that follow each other in `bytes`.
+fn elements(bytes: &[u8]) -> Option<Vec<Element<'_>>> {
+    let (mut reader, mut all) = (SliceReader::new(bytes).ok()?, Vec::new());
+    while !reader.is_finished() {
+        let whole = reader.tlv_bytes().ok()?;
+        all.push(Element { whole, content: AnyRef::from_der(whole).ok()?.value() });
+    }
+    Some(all)
+}
+
+/// The values inside the one value that `bytes` are.
+fn fields(bytes: &[u8]) -> Option<Vec<Element<'_>>> {
+    elements(AnyRef::from_der(bytes).ok()?.value())
+}
+
+/// The content of a bit string of whole bytes.
+fn bits(element: Element<'_>) -> Option<Vec<u8>> {
+    element.content.strip_prefix(&[0]).map(<[u8]>::to_vec)
+}
+
+fn seconds(time: Element<'_>) -> Option<u64> {
+    let short = UtcTime::from_der(time.whole).map(|time| time.to_unix_duration());
+    let long = |_| GeneralizedTime::from_der(time.whole).map(|time| time.to_unix_duration());
+    Some(short.or_else(long).ok()?.as_secs())
+}
+
+/// A second since 1970 as a date and time in UTC.
+pub(super) fn date(seconds: u64) -> String {
+    der::DateTime::from_unix_duration(Duration::from_secs(seconds)).map_or(seconds.to_string(), |date| date.to_string())
+}
+
+impl Certificate {
+    /// `None` if it is malformed.
+    pub fn parse(der: &CertificateDer<'_>) -> Option<Self> {
+        let [signed, signature_algorithm, signature] = fields(der)?[..] else { return None };
+        let all = elements(signed.content)?;
+        let is_version_1 = all.first()?.whole[0] != VERSION;
+        let [_serial, algorithm, issuer, validity, subject, key_info, ref rest @ ..] =
+            all[usize::from(!is_version_1)..]
+        else {
+            return None;
+        };
+        let [not_before, not_after] = elements(validity.content)?[..] else { return None };
+        let [key_algorithm, key] = elements(key_info.content)?[..] else { return None };
+        if algorithm.whole != signature_algorithm.whole || (is_version_1 && !rest.is_empty()) {
+            return None;
+        }
+        let mut certificate = Self {
+            der: der.to_vec(),
+            is_version_1,
+            issuer: issuer.content.to_vec(),
+            subject: subject.content.to_vec(),
+            not_before: seconds(not_before)?,
+            not_after: seconds(not_after)?,
+            key_info: key_info.whole.to_vec(),
+            key_algorithm: key_algorithm.content.to_vec(),
+            key: bits(key)?,
+            signed: signed.whole.to_vec(),
+            signature_algorithm: algorithm.content.to_vec(),
+            signature: bits(signature)?,
+            ..Self::default()
+        };
+        if let Some(extensions) = rest.iter().find(|field| field.whole[0] == EXTENSIONS) {
+            for extension in fields(extensions.content)? {
+                let [id, .., value] = elements(extension.content)?[..] else { return None };
+                certificate.read_extension(id.content, value.content)?;
+            }
+        }
+        Some(certificate)
+    }
+
+    fn read_extension(&mut self, id: &[u8], value: &[u8]) -> Option<()> {
+        match id {
+            SUBJECT_ALT_NAME => {
+                let names = fields(value)?.into_iter().filter(|name| NAMES.contains(&name.whole[0]));
+                self.names = names.map(|name| name.whole.to_vec()).collect();
+            }
+            BASIC_CONSTRAINTS => self.is_ca = fields(value)?.first().is_some_and(|flag| flag.whole == TRUE),
+            NAME_CONSTRAINTS => self.has_name_constraints = true,
+            EXTENDED_KEY_USAGE => self.usages = Some(fields(value)?.iter().map(|id| id.content.to_vec()).collect()),
+            _ => {}
+        }
+        Some(())
+    }
+
+    /// Whether its extended key usage includes `usage`.
+    pub fn allows(&self, usage: &[u8]) -> bool {
+        self.usages.as_ref().is_none_or(|usages| usages.iter().any(|allowed| allowed == usage || allowed == ANY_USAGE))
+    }
+
+    pub fn is_self_issued(&self) -> bool {
+        self.issuer == self.subject
+    }
+
+    /// Why it is not valid at this second since 1970, if it is not.
+    pub fn invalid_at(&self, now: u64) -> Option<String> {
+        if now < self.not_before {
+            return Some(format!("is not valid before {}", date(self.not_before)));
+        }
+        (now > self.not_after).then(|| format!("has expired at {}", date(self.not_after)))
+    }
+
+    /// Whether its key has made `signature` by one of the `algorithms`.
+    pub fn has_signed(
+        &self,
+        message: &[u8],
+        signature: &[u8],
+        algorithms: impl IntoIterator<Item = &'static dyn SignatureVerificationAlgorithm>,
+    ) -> bool {
+        let mut fitting =
+            algorithms.into_iter().filter(|algorithm| *algorithm.public_key_alg_id() == self.key_algorithm);
+        fitting.any(|algorithm| algorithm.verify_signature(&self.key, message, signature).is_ok())
+    }
+
+    /// Whether `issuer` has signed it by one of the `algorithms`.
+    pub fn is_signed_by(&self, issuer: &Self, algorithms: &[&'static dyn SignatureVerificationAlgorithm]) -> bool {
+        let named = algorithms.iter().filter(|algorithm| *algorithm.signature_alg_id() == self.signature_algorithm);
+        self.issuer == issuer.subject && issuer.has_signed(&self.signed, &self.signature, named.copied())
+    }
+}

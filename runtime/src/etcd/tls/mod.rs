@@ -1,0 +1,251 @@
+//! TLS between the sockets of this port and the gateway.
+//!
+//! A [`Session`] is a state machine over bytes, as everything here. [`reload`] keeps the files current, and [`verify`]
+//! judges the certificates of the other side.
+
+mod certificate;
+mod provider;
+mod reload;
+#[cfg(test)]
+mod tests;
+mod verify;
+
+pub(crate) use reload::{Certificates, TlsStatus};
+
+use certificate::Certificate;
+use provider::{provider, signing_key};
+use rustls::{
+    ClientConfig, RootCertStore, ServerConfig, ServerConnection,
+    client::{WebPkiServerVerifier, danger::ServerCertVerifier},
+    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
+    server::WebPkiClientVerifier,
+    sign::{CertifiedKey, SingleCertAndKey},
+};
+use std::{
+    fmt,
+    fs::File,
+    io::{BufRead, Read, Write},
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+use verify::Verifier;
+
+/// Largest file. The bundle of all public authorities has a twentieth of it.
+const FILE_MAX: u64 = 4 << 20;
+/// Advice for a key or certificate that cannot be used, and what a server's certificate needs besides.
+const HOW_TO_ISSUE: &str = "This makes a good one: openssl req -x509 -CA ca.crt -CAkey ca.key -newkey ec -pkeyopt \
+    ec_paramgen_curve:P-256 -nodes -keyout new.key -out new.crt -subj /CN=NAME -days 365 \
+    -addext basicConstraints=CA:false";
+const WITH_NAME: &str = " -addext subjectAltName=IP:ADDRESS";
+
+/// The files of a member that speaks TLS. All have the format PEM.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct TlsFiles {
+    /// The certificate of this member for clients of etcd, in the format PEM, followed by those of intermediate
+    /// authorities. With it, the port for these clients speaks TLS and nothing else.
+    pub certificate: PathBuf,
+    /// The private key of `etcd_certificate`, in the format PEM.
+    pub key: PathBuf,
+    /// Certificates of authorities, in the format PEM. Clients of etcd then need a certificate of one of them.
+    pub client_ca: Option<PathBuf>,
+}
+
+/// A file that cannot be used.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct BadFile {
+    pub path: PathBuf,
+    pub why: String,
+}
+
+impl fmt::Display for BadFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.path.display(), self.why)
+    }
+}
+
+/// The contents of the files.
+#[derive(Clone, PartialEq, Eq)]
+struct Contents {
+    certificate: Vec<u8>,
+    key: Vec<u8>,
+    client_ca: Option<Vec<u8>>,
+}
+
+/// Contents that can be used.
+struct Loaded {
+    config: Arc<ServerConfig>,
+    /// The member's certificate comes first.
+    chain: Vec<Certificate>,
+    authorities: Vec<Certificate>,
+}
+
+impl TlsFiles {
+    fn read(&self) -> Result<Contents, BadFile> {
+        let client_ca = self.client_ca.as_deref().map(read).transpose()?;
+        Ok(Contents { certificate: read(&self.certificate)?, key: read(&self.key)?, client_ca })
+    }
+
+    fn load(&self, contents: &Contents) -> Result<Loaded, BadFile> {
+        let chain = certificates(&self.certificate, &contents.certificate)?;
+        let identity = identity((&self.certificate, &chain), (&self.key, &contents.key))?;
+        let config = ServerConfig::builder_with_provider(provider());
+        let config = config.with_safe_default_protocol_versions().expect("`ring` supports them");
+        let mut authorities = Vec::new();
+        let config = match self.client_ca.as_ref().zip(contents.client_ca.as_ref()) {
+            Some((path, text)) => {
+                authorities = certificates(path, text)?;
+                let standard = WebPkiClientVerifier::builder_with_provider(roots(path, &authorities)?, provider());
+                let standard = standard.build().map_err(|error| bad(path, error.to_string()))?;
+                config.with_client_cert_verifier(Arc::new(Verifier { standard, trusted: authorities.clone() }))
+            }
+            None => config.with_no_client_auth(),
+        };
+        let mut config = config.with_cert_resolver(identity);
+        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        Ok(Loaded { config: Arc::new(config), chain, authorities })
+    }
+}
+
+/// The configuration for clients of such a port, with the files that `etcdctl` names too: the certificate of the
+/// authority that they trust, and their own certificate with its private key.
+pub fn client_config(authority: &Path, own: Option<(&Path, &Path)>) -> Result<ClientConfig, BadFile> {
+    let config = ClientConfig::builder_with_provider(provider());
+    let config = config.with_safe_default_protocol_versions().expect("`ring` supports them");
+    let trusted = certificates(authority, &read(authority)?)?;
+    let standard = WebPkiServerVerifier::builder_with_provider(roots(authority, &trusted)?, provider()).build();
+    let standard: Arc<dyn ServerCertVerifier> = standard.map_err(|error| bad(authority, error.to_string()))?;
+    let config = config.dangerous().with_custom_certificate_verifier(Arc::new(Verifier { standard, trusted }));
+    let mut config = match own {
+        Some((certificate, key)) => {
+            let chain = certificates(certificate, &read(certificate)?)?;
+            config.with_client_cert_resolver(identity((certificate, &chain), (key, &read(key)?))?)
+        }
+        None => config.with_no_client_auth(),
+    };
+    config.alpn_protocols = vec![b"h2".to_vec()];
+    Ok(config)
+}
+
+fn bad(path: &Path, why: String) -> BadFile {
+    BadFile { path: path.to_owned(), why }
+}
+
+fn read(path: &Path) -> Result<Vec<u8>, BadFile> {
+    let mut text = Vec::new();
+    match File::open(path).and_then(|file| file.take(FILE_MAX + 1).read_to_end(&mut text)) {
+        Ok(length) if length as u64 > FILE_MAX => Err(bad(path, format!("has more than {FILE_MAX} bytes"))),
+        Ok(_) => Ok(text),
+        Err(error) => Err(bad(path, format!("cannot be read: {error}"))),
+    }
+}
+
+/// Joins a chain of certificates and the text of its private key. Each comes with the path of its file.
+fn identity(
+    (certificate, chain): (&Path, &[Certificate]),
+    (path, text): (&Path, &[u8]),
+) -> Result<Arc<SingleCertAndKey>, BadFile> {
+    if String::from_utf8_lossy(text).lines().any(|line| line.contains("BEGIN ENCRYPTED") || line.contains(",ENCRYPTED"))
+    {
+        let why = format!("is encrypted. This removes the password: openssl pkey -in {} -out new.key", path.display());
+        return Err(bad(path, why));
+    }
+    let key = PrivateKeyDer::from_pem_slice(text)
+        .map_err(|error| bad(path, format!("has no private key in the format PEM: {error}")))?;
+    let key = signing_key(key).ok_or_else(|| {
+        let kinds = "RSA of 2048 to 4096 bits, P-256, P-384, P-521 and Ed25519";
+        bad(path, format!("is damaged, or none of the supported keys, which are {kinds}. {HOW_TO_ISSUE}{WITH_NAME}"))
+    })?;
+    if key.public_key().is_none_or(|public| *public != chain[0].key_info) {
+        let why =
+            format!("does not fit the certificate {}: the first one there is for another key", certificate.display());
+        return Err(bad(path, why));
+    }
+    let chain = chain.iter().map(|certificate| certificate.der.clone().into()).collect();
+    Ok(Arc::new(CertifiedKey::new(chain, key).into()))
+}
+
+fn roots(path: &Path, authorities: &[Certificate]) -> Result<Arc<RootCertStore>, BadFile> {
+    let mut roots = RootCertStore::empty();
+    for authority in authorities {
+        roots.add(authority.der[..].into()).map_err(|error| bad(path, error.to_string()))?;
+    }
+    Ok(Arc::new(roots))
+}
+
+/// The certificates in a file, at least one.
+fn certificates(path: &Path, text: &[u8]) -> Result<Vec<Certificate>, BadFile> {
+    let damaged = |why: String| bad(path, format!("has a damaged certificate: {why}"));
+    let mut all = Vec::new();
+    for der in CertificateDer::pem_slice_iter(text) {
+        let der = der.map_err(|error| damaged(error.to_string()))?;
+        all.push(Certificate::parse(&der).ok_or_else(|| damaged(format!("number {} is no X.509", all.len() + 1)))?);
+    }
+    if all.is_empty() { Err(bad(path, "has no certificate in the format PEM".to_owned())) } else { Ok(all) }
+}
+
+/// One connection that is encrypted.
+pub(crate) struct Session {
+    connection: ServerConnection,
+    /// The client has sent something, so it is no probe that only opens the port.
+    has_begun: bool,
+    /// Why the handshake has failed.
+    failure: Option<String>,
+}
+
+impl Session {
+    fn new(mut connection: ServerConnection) -> Self {
+        // The gateway bounds its output.
+        connection.set_buffer_limit(None);
+        Self { connection, has_begun: false, failure: None }
+    }
+
+    /// Why the handshake has failed, once the session is over. Returns that only once.
+    pub fn take_handshake_failure(&mut self) -> Option<String> {
+        let has_failed = std::mem::take(&mut self.has_begun) && self.connection.is_handshaking();
+        let why = "the client has not completed it. Check that it trusts this member's certificate";
+        has_failed.then(|| self.failure.take().unwrap_or_else(|| why.to_owned()))
+    }
+
+    /// Decrypts received bytes, and gives them to `take`. After an error, the last output tells it to the client.
+    pub fn receive(&mut self, mut bytes: &[u8], mut take: impl FnMut(&[u8])) -> Result<(), String> {
+        self.has_begun = true;
+        while !bytes.is_empty() {
+            // It reads nothing after the client has closed the session.
+            if self.connection.read_tls(&mut bytes).map_err(|error| error.to_string())? == 0 {
+                return Ok(());
+            }
+            self.connection
+                .process_new_packets()
+                .map_err(|error| self.failure.insert(verify::explain(&error)).clone())?;
+            let mut reader = self.connection.reader();
+            while let Ok(plain) = reader.fill_buf() {
+                let length = plain.len();
+                if length == 0 {
+                    break;
+                }
+                take(plain);
+                reader.consume(length);
+            }
+        }
+        Ok(())
+    }
+
+    /// Encrypts bytes for [`Session::take_output`].
+    pub fn send(&mut self, plain: &[u8]) {
+        self.connection.writer().write_all(plain).expect("its buffer has no limit");
+    }
+
+    /// Tells the client that nothing follows.
+    pub fn close(&mut self) {
+        self.connection.send_close_notify();
+    }
+
+    /// Encrypted bytes for the socket.
+    pub fn take_output(&mut self) -> Vec<u8> {
+        let mut output = Vec::new();
+        while self.connection.wants_write() {
+            self.connection.write_tls(&mut output).expect("a vector takes everything");
+        }
+        output
+    }
+}

@@ -1,0 +1,272 @@
+//! Renews the certificates without a restart. A thread reads the files again and again, because a slow disk must not
+//! stop the event loop. A new session uses the new files, and running sessions go on.
+//!
+//! New files are used only if they have no [defect](Defect) that the files in use do not have too. At the start there
+//! is nothing better, so a defect is only a warning: the member is still needed for the quorum.
+
+use super::{
+    BadFile, Contents, Loaded, Session, TlsFiles, bad,
+    certificate::{Certificate, SERVER_AUTH, date},
+};
+use crate::{
+    clock::{Clock, unix_ns},
+    log_limiter::LogLimiter,
+};
+use ios_core::time::Time;
+use rustls::{
+    ServerConfig, ServerConnection,
+    client::verify_server_name,
+    pki_types::{CertificateDer, ServerName},
+    server::ParsedCertificate,
+};
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        mpsc::{RecvTimeoutError, Sender, channel},
+    },
+    thread,
+    time::Duration,
+};
+
+/// How often the files are read. A change counts when two reads agree, so that files which are being written do not.
+const READ_EVERY: Duration = Duration::from_secs(1);
+/// The log warns this many seconds before the certificate expires, or in the last fifth of a shorter lifetime.
+const WARN_BEFORE: u64 = 14 * 24 * 3600;
+
+/// The state of a member's certificates.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct TlsStatus {
+    /// When the certificate in use expires, or an intermediate one before it, in seconds since 1970.
+    pub expires: u64,
+    /// Why the files on the disk are not in use, while they are not.
+    pub reload_error: Option<String>,
+    /// Reads that have found such files. It grows with every read until they are corrected.
+    pub reload_failures: u64,
+}
+
+/// What the thread shares with the event loop.
+struct Shared {
+    config: Arc<ServerConfig>,
+    status: TlsStatus,
+}
+
+fn lock(shared: &Mutex<Shared>) -> MutexGuard<'_, Shared> {
+    shared.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The configuration for new sessions.
+pub(crate) struct Certificates {
+    needs_client_certificates: bool,
+    shared: Arc<Mutex<Shared>>,
+    /// Dropping it ends the thread.
+    _watched: Sender<()>,
+}
+
+impl Certificates {
+    /// Reads the files, and starts the thread that reads them again. Clients know this member by `address`.
+    pub fn watch(files: TlsFiles, address: Option<&str>) -> Result<Self, BadFile> {
+        let unix = || unix_ns() / 1_000_000_000;
+        let (needs_client_certificates, certificate) = (files.client_ca.is_some(), files.certificate.clone());
+        let mut reloader = Reloader::new(files, address, unix())?;
+        let (shared, (_watched, ended)) = (reloader.shared.clone(), channel());
+        let watch = move || {
+            let mut clock = Clock::default();
+            while ended.recv_timeout(READ_EVERY) == Err(RecvTimeoutError::Timeout) {
+                reloader.refresh(clock.now(), unix());
+                reloader.warn_of_expiry(clock.now(), unix());
+            }
+        };
+        let started = thread::Builder::new().name("certificates".to_owned()).spawn(watch);
+        started.map_err(|error| bad(&certificate, format!("no thread can watch it: {error}")))?;
+        Ok(Self { needs_client_certificates, shared, _watched })
+    }
+
+    /// The risk of a port with these certificates, if there is any.
+    pub fn risk(&self) -> Option<&'static str> {
+        let risk = "encrypted, but without etcd_client_ca: anyone who reaches it may use it";
+        Some(risk).filter(|_| !self.needs_client_certificates)
+    }
+
+    pub fn status(&self) -> TlsStatus {
+        lock(&self.shared).status.clone()
+    }
+
+    /// The server's side of a new connection.
+    pub fn session(&self) -> Result<Session, rustls::Error> {
+        let config = lock(&self.shared).config.clone();
+        Ok(Session::new(ServerConnection::new(config)?))
+    }
+}
+
+/// The reasons for which clients fail with files that can be loaded.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Defect {
+    Dates,
+    IntermediateDates,
+    Usage,
+    Name,
+    NoAuthority,
+}
+
+pub(super) struct Reloader {
+    files: TlsFiles,
+    /// The host by which clients know this member.
+    host: Option<ServerName<'static>>,
+    in_use: Contents,
+    loaded: Loaded,
+    last_read: Option<Result<Contents, BadFile>>,
+    shared: Arc<Mutex<Shared>>,
+    failure_log: LogLimiter,
+    expiry_log: LogLimiter,
+}
+
+impl Reloader {
+    /// `unix` is the time of day in seconds since 1970, here and below.
+    pub fn new(files: TlsFiles, address: Option<&str>, unix: u64) -> Result<Self, BadFile> {
+        let in_use = files.read()?;
+        let loaded = files.load(&in_use)?;
+        let host = address.and_then(|address| address.rsplit_once(':')).map(|(host, _)| host.trim_matches(['[', ']']));
+        let host = host.and_then(|host| ServerName::try_from(host.to_owned()).ok());
+        let status = TlsStatus { expires: loaded.first_to_expire().not_after, reload_error: None, reload_failures: 0 };
+        let shared = Arc::new(Mutex::new(Shared { config: loaded.config.clone(), status }));
+        let (failure_log, expiry_log) = Default::default();
+        let reloader = Self { files, host, in_use, loaded, last_read: None, shared, failure_log, expiry_log };
+        reloader.warn_of_defects(unix);
+        Ok(reloader)
+    }
+
+    /// Reads the files, and uses them if they have changed and are good. Refused ones are judged again each time,
+    /// because a certificate may have become valid.
+    pub fn refresh(&mut self, now: Time, unix: u64) {
+        let read = self.files.read();
+        if self.last_read.replace(read.clone()).as_ref() != Some(&read) {
+            return;
+        }
+        let error = read.and_then(|contents| self.take(contents, unix)).err().map(|bad| bad.to_string());
+        let mut shared = lock(&self.shared);
+        shared.status.reload_failures += u64::from(error.is_some());
+        let previous = std::mem::replace(&mut shared.status.reload_error, error.clone());
+        drop(shared);
+        if previous != error {
+            self.failure_log = LogLimiter::default();
+        }
+        if let Some(why) = error
+            && self.failure_log.record(now).is_some()
+        {
+            tracing::warn!(%why, "the changed certificates cannot be used; the old ones stay in use");
+        }
+    }
+
+    fn take(&mut self, contents: Contents, unix: u64) -> Result<(), BadFile> {
+        if contents == self.in_use {
+            return Ok(());
+        }
+        let new = self.files.load(&contents)?;
+        self.compare(&new, unix)?;
+        let (certificate, expires) = (self.files.certificate.display(), new.first_to_expire().not_after);
+        tracing::info!(%certificate, expires = %date(expires), "new connections use the renewed certificates");
+        // These may be meant, so they are no reason to refuse.
+        if self.loaded.chain[0].names.iter().any(|name| !new.chain[0].names.contains(name)) {
+            tracing::warn!(%certificate, "the renewed certificate has lost a name; clients that use it fail");
+        }
+        if self.loaded.trusts_own_issuer() && !new.trusts_own_issuer() {
+            tracing::warn!(
+                %certificate,
+                "this member's certificate is no longer by an authority in etcd_client_ca; check that clients trust \
+                 its authority, and that theirs is in that file"
+            );
+        }
+        let mut shared = lock(&self.shared);
+        (shared.config, shared.status.expires) = (new.config.clone(), expires);
+        drop(shared);
+        (self.in_use, self.loaded, self.expiry_log) = (contents, new, LogLimiter::default());
+        self.warn_of_defects(unix);
+        Ok(())
+    }
+
+    /// Refuses new files that are worse than those in use.
+    fn compare(&self, new: &Loaded, unix: u64) -> Result<(), BadFile> {
+        let known = self.defects(&self.loaded, unix);
+        if let Some((_, bad)) = self.defects(new, unix).into_iter().find(|(defect, _)| !known.contains_key(defect)) {
+            return Err(bad);
+        }
+        let refuse = |why: &str| Err(bad(&self.files.certificate, why.to_owned()));
+        let (old_names, new_names) = (&self.loaded.chain[0].names, &new.chain[0].names);
+        if !self.names_host(&new.chain[0]) && !old_names.is_empty() && !old_names.iter().any(|n| new_names.contains(n))
+        {
+            return refuse("has none of the names of the certificate in use. If that is meant, restart the member");
+        }
+        let last = new.path().pop().expect("a path has the certificate itself");
+        if self.loaded.path()[1..].iter().any(|intermediate| intermediate.subject == last.issuer) {
+            return refuse("lacks an intermediate certificate that the file in use has. Append it");
+        }
+        Ok(())
+    }
+
+    fn names_host(&self, certificate: &Certificate) -> bool {
+        let der = CertificateDer::from(&certificate.der[..]);
+        let both = ParsedCertificate::try_from(&der).ok().zip(self.host.as_ref());
+        both.is_some_and(|(parsed, host)| verify_server_name(&parsed, host).is_ok())
+    }
+
+    fn defects(&self, loaded: &Loaded, unix: u64) -> BTreeMap<Defect, BadFile> {
+        let (own, path) = (&loaded.chain[0], loaded.path());
+        let intermediate = path[1..].iter().find_map(|intermediate| intermediate.invalid_at(unix));
+        let host = self.host.as_ref().filter(|_| !self.names_host(own));
+        let of_certificate = [
+            (Defect::Dates, own.invalid_at(unix)),
+            (Defect::IntermediateDates, intermediate.map(|why| format!("has an intermediate certificate that {why}"))),
+            (Defect::Usage, (!own.allows(SERVER_AUTH)).then(|| "lacks the extended key usage serverAuth".to_owned())),
+            (Defect::Name, host.map(|host| format!("does not name {}, this member's address", host.to_str()))),
+        ];
+        let found =
+            of_certificate.into_iter().filter_map(|(defect, why)| Some((defect, bad(&self.files.certificate, why?))));
+        let mut defects: BTreeMap<_, _> = found.collect();
+        let is_usable = |one: &Certificate| (one.is_ca || one.is_self_issued()) && one.invalid_at(unix).is_none();
+        if let Some(path) = self.files.client_ca.as_ref().filter(|_| !loaded.authorities.iter().any(is_usable)) {
+            let why = "has no certificate of an authority that is valid now".to_owned();
+            defects.insert(Defect::NoAuthority, bad(path, why));
+        }
+        defects
+    }
+
+    fn warn_of_defects(&self, unix: u64) {
+        for why in self.defects(&self.loaded, unix).into_values() {
+            tracing::warn!(%why, "clients may fail with the certificates in use");
+        }
+    }
+
+    fn warn_of_expiry(&mut self, now: Time, unix: u64) {
+        let Certificate { not_before, not_after, .. } = *self.loaded.first_to_expire();
+        let ahead = WARN_BEFORE.min(not_after.saturating_sub(not_before) / 5);
+        if unix + ahead > not_after && self.expiry_log.record(now).is_some() {
+            let (certificate, end) = (self.files.certificate.display(), date(not_after));
+            let state = if unix > not_after { "has expired" } else { "expires soon" };
+            tracing::warn!(%certificate, %end, "the certificate in use {state}; replace it, no restart is needed");
+        }
+    }
+
+    #[cfg(test)]
+    pub fn status(&self) -> TlsStatus {
+        lock(&self.shared).status.clone()
+    }
+}
+
+impl Loaded {
+    /// The member's certificate and the intermediate ones above it. Clients ignore a root that is sent to them.
+    fn path(&self) -> Vec<&Certificate> {
+        let issuer = |below: &&Certificate| {
+            self.chain[1..].iter().find(|above| above.subject == below.issuer && !above.is_self_issued())
+        };
+        std::iter::successors(self.chain.first(), issuer).take(self.chain.len()).collect()
+    }
+
+    fn first_to_expire(&self) -> &Certificate {
+        self.path().into_iter().min_by_key(|one| one.not_after).expect("a path has the certificate itself")
+    }
+
+    fn trusts_own_issuer(&self) -> bool {
+        self.path().iter().any(|one| self.authorities.iter().any(|authority| authority.subject == one.issuer))
+    }
+}

@@ -1,0 +1,224 @@
+//! Sessions, errors, and the renewal of certificates.
+
+use super::{reload::Reloader, *};
+use ios_core::time::Time;
+use rcgen::{
+    BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, date_time_ymd,
+};
+use rustls::{ClientConfig, ClientConnection, pki_types::ServerName};
+use std::fs;
+
+/// An authority, and files with a certificate by it that serves for both sides.
+struct Bench {
+    authority: CertifiedIssuer<'static, KeyPair>,
+    _root: tempfile::TempDir,
+    files: TlsFiles,
+}
+
+fn of_authority(name: &str) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.distinguished_name.push(DnType::CommonName, name);
+    params
+}
+
+impl Bench {
+    fn new() -> Self {
+        let authority = CertifiedIssuer::self_signed(of_authority("authority"), KeyPair::generate().unwrap()).unwrap();
+        let root = tempfile::tempdir().unwrap();
+        let path = |name| root.path().join(name);
+        let files = TlsFiles { certificate: path("cert"), key: path("key"), client_ca: Some(path("ca")) };
+        fs::write(path("ca"), authority.pem()).unwrap();
+        let bench = Self { authority, _root: root, files };
+        bench.renew(|_| ());
+        bench
+    }
+
+    fn renew(&self, change: impl FnOnce(&mut CertificateParams)) {
+        let key = KeyPair::generate().unwrap();
+        let mut params = CertificateParams::new(["localhost".to_owned()]).unwrap();
+        change(&mut params);
+        fs::write(&self.files.certificate, params.signed_by(&key, &self.authority).unwrap().pem()).unwrap();
+        fs::write(&self.files.key, key.serialize_pem()).unwrap();
+    }
+
+    fn client(&self, has_certificate: bool) -> ClientConnection {
+        let mut authorities = RootCertStore::empty();
+        authorities.add(self.authority.der().clone()).unwrap();
+        let config = ClientConfig::builder_with_provider(provider());
+        let config = config.with_safe_default_protocol_versions().unwrap().with_root_certificates(authorities);
+        let chain = vec![CertificateDer::from_pem_file(&self.files.certificate).unwrap()];
+        let key = PrivateKeyDer::from_pem_file(&self.files.key).unwrap();
+        let mut config = match has_certificate {
+            true => config.with_client_auth_cert(chain, key).unwrap(),
+            false => config.with_no_client_auth(),
+        };
+        config.alpn_protocols = vec![b"h2".to_vec()];
+        ClientConnection::new(Arc::new(config), ServerName::try_from("localhost").unwrap()).unwrap()
+    }
+
+    /// Connects to a member with these certificates. Returns the client and the bytes that arrive.
+    fn talk(&self, to: &Certificates, has_certificate: bool) -> Result<(ClientConnection, Vec<u8>), String> {
+        let (mut client, mut session) = (self.client(has_certificate), to.session().unwrap());
+        client.writer().write_all(b"hello").unwrap();
+        let mut arrived = Vec::new();
+        while client.wants_write() {
+            let mut sent = Vec::new();
+            client.write_tls(&mut sent).unwrap();
+            session.receive(&sent, |plain| arrived.extend_from_slice(plain))?;
+            let answer = session.take_output();
+            let mut unread = &answer[..];
+            while !unread.is_empty() {
+                client.read_tls(&mut unread).unwrap();
+                client.process_new_packets().unwrap();
+            }
+        }
+        Ok((client, arrived))
+    }
+}
+
+#[test]
+fn clients_need_a_certificate_of_the_authority() {
+    let bench = Bench::new();
+    let certificates = Certificates::watch(bench.files.clone(), None).unwrap();
+    let (client, arrived) = bench.talk(&certificates, true).unwrap();
+    assert_eq!((client.alpn_protocol(), &arrived[..]), (Some(&b"h2"[..]), &b"hello"[..]));
+    let error = bench.talk(&certificates, false).unwrap_err();
+    assert!(error.contains("certificate"), "{error}");
+    let files = TlsFiles { client_ca: None, ..bench.files.clone() };
+    let (_, arrived) = bench.talk(&Certificates::watch(files, None).unwrap(), false).unwrap();
+    assert_eq!(arrived, b"hello");
+}
+
+/// The first second of 2030, and that of 2040.
+const NOW: u64 = 1_893_456_000;
+const LATER: u64 = 2_208_988_800;
+
+fn reloader(bench: &Bench) -> Reloader {
+    Reloader::new(bench.files.clone(), Some("localhost:2379"), NOW).unwrap()
+}
+
+/// Reads the files twice, which a change needs to count.
+fn settle(reloader: &mut Reloader, unix: u64) -> TlsStatus {
+    (0..2).for_each(|_| reloader.refresh(Time::ZERO, unix));
+    reloader.status()
+}
+
+#[test]
+fn renewed_files_are_used_when_they_have_stopped_changing() {
+    let bench = Bench::new();
+    let mut reloader = reloader(&bench);
+    let before = reloader.status();
+    fs::write(&bench.files.key, "").unwrap();
+    reloader.refresh(Time::ZERO, NOW);
+    bench.renew(|params| params.not_after = date_time_ymd(2040, 1, 1));
+    reloader.refresh(Time::ZERO, NOW);
+    assert_eq!(reloader.status(), before);
+    reloader.refresh(Time::ZERO, NOW);
+    assert_eq!(reloader.status(), TlsStatus { expires: LATER, reload_error: None, reload_failures: 0 });
+}
+
+#[test]
+fn bad_files_do_not_replace_good_ones() {
+    fn authorities(bench: &Bench, text: impl AsRef<[u8]>) {
+        fs::write(bench.files.client_ca.as_ref().unwrap(), text).unwrap();
+    }
+    fn expired_authority(bench: &Bench) {
+        let mut params = of_authority("old");
+        params.not_after = date_time_ymd(2020, 1, 1);
+        authorities(bench, params.self_signed(&KeyPair::generate().unwrap()).unwrap().pem());
+    }
+    type Change = fn(&Bench);
+    let cases: [(Change, &str); 11] = [
+        (
+            |b| b.renew(|params| params.not_after = date_time_ymd(2020, 1, 1)),
+            "cert: has expired at 2020-01-01T00:00:00Z",
+        ),
+        (|b| b.renew(|params| params.not_before = date_time_ymd(2040, 1, 1)), "cert: is not valid before 2040-01-01"),
+        (|b| b.renew(|params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth]), "serverAuth"),
+        (|b| b.renew(|params| params.subject_alt_names.clear()), "cert: does not name localhost"),
+        (|b| fs::write(&b.files.key, KeyPair::generate().unwrap().serialize_pem()).unwrap(), "key: does not fit"),
+        (|b| fs::remove_file(&b.files.key).unwrap(), "key: cannot be read"),
+        (|b| fs::write(&b.files.certificate, &b.authority.pem()[..200]).unwrap(), "cert: has a damaged certificate"),
+        (|b| authorities(b, ""), "ca: has no certificate in"),
+        (|b| authorities(b, b.authority.pem() + &b.authority.pem()[..200]), "ca: has a damaged certificate"),
+        (|b| authorities(b, fs::read(&b.files.certificate).unwrap()), "ca: has no certificate of an authority"),
+        (expired_authority, "ca: has no certificate of an authority"),
+    ];
+    for (change, words) in cases {
+        let bench = Bench::new();
+        let mut reloader = reloader(&bench);
+        let expires = reloader.status().expires;
+        change(&bench);
+        let status = settle(&mut reloader, NOW);
+        assert!(status.reload_error.as_ref().is_some_and(|error| error.contains(words)), "{words}: {status:?}");
+        assert_eq!((status.expires, status.reload_failures), (expires, 1));
+        bench.renew(|_| ());
+        authorities(&bench, bench.authority.pem());
+        assert_eq!(settle(&mut reloader, NOW).reload_error, None, "{words}");
+    }
+}
+
+#[test]
+fn a_certificate_is_used_as_soon_as_it_is_valid() {
+    let bench = Bench::new();
+    let mut reloader = reloader(&bench);
+    bench
+        .renew(|params| (params.not_before, params.not_after) = (date_time_ymd(2039, 1, 1), date_time_ymd(2040, 1, 1)));
+    assert_ne!(settle(&mut reloader, NOW).expires, LATER);
+    assert_eq!(settle(&mut reloader, LATER - 1).expires, LATER);
+}
+
+#[test]
+fn a_member_that_clients_know_by_another_name_keeps_one_of_its_names() {
+    let bench = Bench::new();
+    let mut reloader = Reloader::new(bench.files.clone(), Some("10.0.0.1:2379"), NOW).unwrap();
+    bench.renew(|params| *params = CertificateParams::new(["elsewhere".to_owned()]).unwrap());
+    assert!(settle(&mut reloader, NOW).reload_error.unwrap().contains("has none of the names"));
+    bench.renew(|_| ());
+    assert_eq!(settle(&mut reloader, NOW).reload_error, None);
+}
+
+#[test]
+fn intermediate_certificates_count_for_the_expiry_and_must_not_go_missing() {
+    let (bench, mut params) = (Bench::new(), of_authority("intermediate"));
+    params.not_after = date_time_ymd(2040, 1, 1);
+    let intermediate = CertifiedIssuer::signed_by(params, KeyPair::generate().unwrap(), &bench.authority).unwrap();
+    let key = KeyPair::generate().unwrap();
+    let own = CertificateParams::new(["localhost".to_owned()]).unwrap().signed_by(&key, &intermediate).unwrap();
+    let mut reloader = reloader(&bench);
+    fs::write(&bench.files.key, key.serialize_pem()).unwrap();
+    fs::write(&bench.files.certificate, own.pem() + &intermediate.pem()).unwrap();
+    assert!(
+        settle(&mut reloader, LATER + 1).reload_error.unwrap().contains("intermediate certificate that has expired")
+    );
+    assert_eq!(settle(&mut reloader, NOW).expires, LATER);
+    fs::write(&bench.files.certificate, own.pem()).unwrap();
+    assert!(settle(&mut reloader, NOW).reload_error.unwrap().contains("lacks an intermediate certificate"));
+}
+
+#[test]
+fn no_damage_to_a_certificate_makes_its_parser_panic() {
+    let der = Bench::new().authority.der().to_vec();
+    for at in 0..der.len() {
+        assert!(Certificate::parse(&der[..at].into()).is_none());
+        for byte in [0, 1, 0x30, 0x7f, 0x80, 0xa0, 0xff] {
+            Certificate::parse(&[&der[..at], &[byte], &der[at + 1..]].concat().into());
+        }
+    }
+}
+
+#[test]
+fn errors_name_the_bad_file() {
+    let (bench, other) = (Bench::new(), Bench::new());
+    let error = |files: TlsFiles| Certificates::watch(files, None).err().unwrap().to_string();
+    let missing = PathBuf::from("/nowhere/key");
+    let files = TlsFiles { key: missing, ..bench.files.clone() };
+    assert!(error(files).starts_with("/nowhere/key: cannot be read: "));
+    let files = TlsFiles { certificate: bench.files.key.clone(), ..bench.files.clone() };
+    assert!(error(files).ends_with("key: has no certificate in the format PEM"));
+    let files = TlsFiles { key: other.files.key.clone(), ..bench.files.clone() };
+    assert!(error(files).contains("key: does not fit the certificate "));
+    let files = TlsFiles { key: bench.files.certificate.clone(), ..bench.files.clone() };
+    assert!(error(files).contains("cert: has no private key in the format PEM"));
+}

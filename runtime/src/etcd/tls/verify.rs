@@ -1,0 +1,225 @@
+//! Verifies the certificate of the other side. `rustls` does that, except for two kinds that etcd accepts too:
+//! - A certificate that is itself among the trusted ones, such as a self-signed one. There is no chain to check.
+//! - A client's certificate of version 1 that a trusted authority has signed directly. It has no extensions, so its
+//!   signature and its dates are all there is to check.
+
+use super::{
+    HOW_TO_ISSUE, WITH_NAME,
+    certificate::{CLIENT_AUTH, Certificate, SERVER_AUTH},
+    provider::provider,
+};
+use rustls::{
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, InvalidMessage, OtherError, SignatureScheme,
+    client::{
+        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+        verify_server_name,
+    },
+    crypto::verify_tls13_signature_with_raw_key,
+    pki_types::{CertificateDer, ServerName, UnixTime},
+    server::{
+        ParsedCertificate,
+        danger::{ClientCertVerified, ClientCertVerifier},
+    },
+};
+use std::{fmt, sync::Arc};
+
+/// A verifier of `rustls`, with the certificates that it trusts.
+#[derive(Debug)]
+pub(super) struct Verifier<V: ?Sized> {
+    pub standard: Arc<V>,
+    pub trusted: Vec<Certificate>,
+}
+
+/// Why a certificate is refused, in words. `rustls` shows such errors by their `Debug`.
+struct CertificateRefusal(String);
+
+impl fmt::Debug for CertificateRefusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl fmt::Display for CertificateRefusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for CertificateRefusal {}
+
+fn refuse<T>(why: impl fmt::Display) -> Result<T, Error> {
+    Err(CertificateError::Other(OtherError(Arc::new(CertificateRefusal(format!("the certificate {why}"))))).into())
+}
+
+fn parse(der: &CertificateDer<'_>) -> Result<Certificate, Error> {
+    Certificate::parse(der).ok_or(CertificateError::BadEncoding.into())
+}
+
+/// The checks of a certificate that need no issuer.
+fn check(certificate: &Certificate, usage: &[u8], now: UnixTime) -> Result<(), Error> {
+    if let Some(why) = certificate.invalid_at(now.as_secs()) {
+        return refuse(why);
+    }
+    if !certificate.allows(usage) {
+        let name = if usage == CLIENT_AUTH { "clientAuth" } else { "serverAuth" };
+        return refuse(format_args!("lacks the extended key usage {name}. {HOW_TO_ISSUE}"));
+    }
+    Ok(())
+}
+
+impl<V: ?Sized> Verifier<V> {
+    fn is_trusted(&self, certificate: &Certificate) -> bool {
+        self.trusted.iter().any(|trusted| trusted.der == certificate.der)
+    }
+
+    fn verify_version_1(&self, certificate: &Certificate) -> Result<(), Error> {
+        let algorithms = provider().signature_verification_algorithms.all;
+        // Constraints on names are checked only by `rustls`.
+        let may_sign = |issuer: &&Certificate| {
+            (issuer.is_ca || (issuer.is_version_1 && issuer.is_self_issued())) && !issuer.has_name_constraints
+        };
+        if self.trusted.iter().filter(may_sign).any(|issuer| certificate.is_signed_by(issuer, algorithms)) {
+            return Ok(());
+        }
+        refuse(format_args!(
+            "has X.509 version 1, which needs a signature directly by an authority in etcd_client_ca that has no name \
+             constraints, and not with SHA-1. It has no such signature. {HOW_TO_ISSUE}"
+        ))
+    }
+}
+
+impl ClientCertVerifier for Verifier<dyn ClientCertVerifier> {
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.standard.root_hint_subjects()
+    }
+
+    fn verify_client_cert(
+        &self,
+        der: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        let certificate = parse(der)?;
+        check(&certificate, CLIENT_AUTH, now)?;
+        if self.is_trusted(&certificate) {
+            Ok(ClientCertVerified::assertion())
+        } else if certificate.is_version_1 {
+            self.verify_version_1(&certificate).map(|()| ClientCertVerified::assertion())
+        } else if certificate.is_ca {
+            refuse(format_args!(
+                "is that of an authority (CA:true), and is not itself in etcd_client_ca. {HOW_TO_ISSUE}"
+            ))
+        } else {
+            self.standard.verify_client_cert(der, intermediates, now)
+        }
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        der: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        let certificate = parse(der)?;
+        if !certificate.is_version_1 {
+            return self.standard.verify_tls12_signature(message, der, signed);
+        }
+        let schemes = provider().signature_verification_algorithms.mapping.iter();
+        let algorithms = schemes.filter(|(scheme, _)| *scheme == signed.scheme).flat_map(|(_, algorithms)| *algorithms);
+        match certificate.has_signed(message, signed.signature(), algorithms.copied()) {
+            true => Ok(HandshakeSignatureValid::assertion()),
+            false => Err(CertificateError::BadSignature.into()),
+        }
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        der: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        let (key, algorithms) = (parse(der)?.key_info.into(), provider().signature_verification_algorithms);
+        verify_tls13_signature_with_raw_key(message, &key, signed, &algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.standard.supported_verify_schemes()
+    }
+}
+
+impl ServerCertVerifier for Verifier<dyn ServerCertVerifier> {
+    fn verify_server_cert(
+        &self,
+        der: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let certificate = parse(der)?;
+        check(&certificate, SERVER_AUTH, now)?;
+        if certificate.is_version_1 {
+            refuse(format_args!("has X.509 version 1, and so it names no host. {HOW_TO_ISSUE}{WITH_NAME}"))
+        } else if self.is_trusted(&certificate) {
+            verify_server_name(&ParsedCertificate::try_from(der)?, name).map(|()| ServerCertVerified::assertion())
+        } else if certificate.is_ca {
+            refuse("is that of an authority (CA:true). To trust it, name its own file with --cacert")
+        } else {
+            self.standard.verify_server_cert(der, intermediates, name, ocsp, now)
+        }
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        der: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.standard.verify_tls12_signature(message, der, signed)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        der: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.standard.verify_tls13_signature(message, der, signed)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.standard.supported_verify_schemes()
+    }
+}
+
+/// Why a client's session has failed, for the log.
+pub(super) fn explain(error: &Error) -> String {
+    match error {
+        Error::NoCertificatesPresented => {
+            "the client has sent no certificate. It needs one by an authority in etcd_client_ca".to_owned()
+        }
+        Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
+            "the client does not speak TLS. Its address for this member has to begin with https://".to_owned()
+        }
+        Error::AlertReceived(alert) => {
+            format!("the client has ended it with the alert {alert:?}. Check that it trusts this member's certificate")
+        }
+        Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
+            "the certificate is by no authority in etcd_client_ca, or an intermediate certificate is missing".to_owned()
+        }
+        Error::InvalidCertificate(CertificateError::Other(OtherError(why))) if why.is::<CertificateRefusal>() => {
+            why.to_string()
+        }
+        Error::InvalidCertificate(
+            CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+            | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. },
+        ) => format!(
+            "the certificate has a kind of key or signature that is not supported, such as SHA-1. {HOW_TO_ISSUE}"
+        ),
+        Error::InvalidCertificate(CertificateError::BadSignature) => format!(
+            "a signature is wrong: the certificate is by another authority of the same name, or an RSA key has fewer \
+             than 2048 bits. {HOW_TO_ISSUE}"
+        ),
+        other => other.to_string(),
+    }
+}
