@@ -1,0 +1,198 @@
+//! Stock clients of HTTP get the same answers with TLS as without it. With TLS, most of them choose HTTP/2.
+//!
+//! A missing program fails the test, unless its variable is set to an empty string.
+
+use crate::{
+    etcd::write_certificates,
+    fixture::{Cluster, assert_success, eventually, own_address, shell},
+    http::get,
+};
+use std::{
+    collections::BTreeMap,
+    fs,
+    io::{BufRead, BufReader},
+    net::{SocketAddr, TcpStream},
+    process::{Command, Stdio},
+};
+
+const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/program/http_clients");
+/// The key `a` from the first revision on. Its stream has two lines so far.
+const WATCH: &str = r#"{"create_request": {"key": "YQ==", "start_revision": 1}}"#;
+/// Requests that change nothing, with their statuses.
+const READS: [(&str, &str, &str, u16); 11] = [
+    ("GET", "/readyz?verbose", "", 200),
+    ("GET", "/health", "", 200),
+    ("GET", "/version", "", 200),
+    ("GET", "/keys/a", "", 200),
+    ("HEAD", "/keys/a", "", 200),
+    ("GET", "/keys/missing", "", 404),
+    ("GET", "/nowhere", "", 404),
+    ("POST", "/v3/kv/range", r#"{"key": "YQ=="}"#, 200),
+    ("POST", "/v3/kv/put", "{}", 400),
+    ("POST", "/v3/nowhere", "{}", 404),
+    ("POST", "/v3/watch", WATCH, 200),
+];
+const WITHOUT_QUORUM: [(&str, &str, &str, u16); 3] =
+    [("GET", "/readyz", "", 503), ("HEAD", "/health", "", 503), ("GET", "/livez", "", 200)];
+
+fn is_wanted(variable: &str) -> bool {
+    std::env::var_os(variable).is_none_or(|value| !value.is_empty())
+}
+
+#[derive(PartialEq, Debug)]
+struct Answer {
+    status: u16,
+    /// Without those that belong to the connection, and the date.
+    headers: BTreeMap<String, String>,
+    body: String,
+}
+
+/// A program with its first arguments, the URL of a member, and the version of HTTP that it must choose.
+#[derive(Debug)]
+struct Client {
+    program: Vec<String>,
+    url: String,
+    version: &'static str,
+    /// The authority, and perhaps a certificate with its key.
+    files: Vec<String>,
+}
+
+impl Client {
+    fn command(&self, method: &str, path: &str, body: &str) -> Command {
+        let (mut command, url) = (Command::new(&self.program[0]), format!("{}{path}", self.url));
+        command.args(&self.program[1..]);
+        if self.program[0] != "curl" {
+            command.args([method, &url, body]).args(&self.files);
+            return command;
+        }
+        command.args(["-sSiN", "--noproxy", "*", "--max-time", "20", &url]);
+        command.args(
+            ["--cacert", "--cert", "--key"].iter().zip(&self.files).flat_map(|(flag, file)| [flag, file.as_str()]),
+        );
+        match method {
+            "GET" => &mut command,
+            "HEAD" => command.arg("--head"),
+            _ => command.args(["-X", method, "--data-binary", body]),
+        };
+        command
+    }
+
+    fn ask(&self, method: &str, path: &str, body: &str) -> Answer {
+        let mut child = self.command(method, path, body).stdout(Stdio::piped()).spawn().unwrap();
+        let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
+        let first = lines.next().unwrap_or_else(|| panic!("no answer to {method} {path}: {self:?}"));
+        let words: Vec<&str> = first.split(' ').collect();
+        assert!(words[0].starts_with(self.version), "{first}: {self:?}");
+        let head = lines.by_ref().take_while(|line| !line.is_empty());
+        let head = head.map(|line| line.split_once(": ").map(|(name, value)| (name.to_lowercase(), value.to_owned())));
+        let is_kept = |name: &str| !["date", "connection", "transfer-encoding"].contains(&name);
+        let headers = head.flatten().filter(|(name, _)| is_kept(name)).collect();
+        let body = lines.take(if body == WATCH { 2 } else { usize::MAX }).collect::<Vec<_>>().join("\n");
+        child.kill().unwrap();
+        child.wait().unwrap();
+        Answer { status: words[1].parse().unwrap(), headers, body }
+    }
+}
+
+/// Two members with TLS, and the files for their clients.
+fn start(has_client_ca: bool) -> (Cluster, Vec<String>) {
+    let mut cluster = Cluster::prepare(2, "");
+    write_certificates(cluster.root.path(), cluster.addresses.iter().map(ToString::to_string).collect());
+    let [ca, cert, key] = ["ca", "cert", "key"].map(|name| cluster.root.path().join(name).display().to_string());
+    let client_ca = if has_client_ca { format!("etcd_client_ca = '{ca}'\n") } else { String::new() };
+    cluster.edit_config(|text| format!("[node]\netcd_certificate = '{cert}'\netcd_key = '{key}'\n{client_ca}{text}"));
+    (0..2).for_each(|id| cluster.start_member(id));
+    cluster.leader();
+    cluster.ios(&["put", "a", "1"]);
+    eventually("the member is ready", || get(cluster.http_address(0), "/readyz").0 == 200);
+    (cluster, if has_client_ca { vec![ca, cert, key] } else { vec![ca] })
+}
+
+/// The first one speaks HTTP/1.1 without TLS.
+fn clients(cluster: &Cluster, files: &[String]) -> Vec<Client> {
+    let (plain, tls) = (format!("http://{}", cluster.http_address(0)), format!("https://{}", cluster.etcd_address(0)));
+    let client = |program: &[&str], url: &String, version| {
+        let program = program.iter().map(ToString::to_string).collect();
+        Client { program, url: url.clone(), version, files: files.to_vec() }
+    };
+    let mut clients = vec![
+        client(&["curl"], &plain, "HTTP/1"),
+        client(&["curl", "--http2-prior-knowledge"], &plain, "HTTP/2"),
+        client(&["curl"], &tls, "HTTP/2"),
+    ];
+    if is_wanted("IOS_ETCD_GO_REQUIRED") {
+        let program = cluster.root.path().join("client").display().to_string();
+        let built = Command::new("go").args(["build", "-o", &program, "client.go"]).current_dir(SOURCES).output();
+        assert_success(&built.expect("Go is installed"));
+        clients.push(client(&[&program], &tls, "HTTP/2"));
+    }
+    if is_wanted("IOS_ETCD3_REQUIRED") {
+        clients.push(client(&["node", &format!("{SOURCES}/client.js")], &tls, "HTTP/1"));
+    }
+    clients
+}
+
+/// Checks that every client gets the answers of the first one.
+fn compare(clients: &[Client], requests: &[(&str, &str, &str, u16)]) {
+    for (method, path, body, status) in requests {
+        for client in &clients[1..] {
+            // An election on a busy machine changes the term in the answers, so a difference has to repeat.
+            let pair = || [&clients[0], client].map(|client| client.ask(method, path, body));
+            let agreed = (0..3).map(|_| pair()).find(|[expected, got]| expected == got && got.status == *status);
+            let [expected, got] = agreed.unwrap_or_else(pair);
+            assert_eq!((got.status, &got), (*status, &expected), "{method} {path}: {client:?}");
+        }
+    }
+}
+
+fn check_clients(has_client_ca: bool) {
+    let (mut cluster, files) = start(has_client_ca);
+    let clients = clients(&cluster, &files);
+    compare(&clients, &READS);
+    for client in &clients {
+        assert!(client.ask("GET", "/metrics", "").body.contains("\nios_member_id 0\n"), "{client:?}");
+        assert_eq!(client.ask("POST", "/v3/kv/put", r#"{"key": "Yg==", "value": "MQ=="}"#).status, 200);
+        assert_eq!(client.ask("PUT", "/keys/c", "2").status, 200);
+        for (path, value) in [("/keys/b", "1"), ("/keys/c", "2")] {
+            assert_eq!(get(cluster.http_address(0), path), (200, value.to_owned()), "{client:?}");
+            assert_eq!(client.ask("DELETE", path, "").status, 200);
+        }
+    }
+    if is_wanted("IOS_PROMTOOL_REQUIRED") {
+        check_prometheus(&cluster, &files);
+    }
+    cluster.kill(1);
+    eventually("the quorum is lost", || get(cluster.http_address(0), "/readyz").0 == 503);
+    compare(&clients, &WITHOUT_QUORUM);
+}
+
+/// Lets Prometheus scrape the member with and without TLS.
+fn check_prometheus(cluster: &Cluster, files: &[String]) {
+    let tls = ["ca_file", "cert_file", "key_file"].iter().zip(files).map(|(key, file)| format!("{key}: '{file}'"));
+    let (tls, root) = (tls.collect::<Vec<_>>().join(", "), cluster.root.path().display());
+    let job = |scheme, target| {
+        let targets = format!("static_configs: [targets: ['{target}']]");
+        format!("- {{job_name: {scheme}, scheme: {scheme}, tls_config: {{{tls}}}, {targets}}}\n")
+    };
+    let jobs = job("http", cluster.http_address(0)) + &job("https", cluster.etcd_address(0));
+    fs::write(format!("{root}/jobs.yml"), format!("global: {{scrape_interval: 1s}}\nscrape_configs:\n{jobs}")).unwrap();
+    let address = SocketAddr::from((own_address(), 9090));
+    let _prometheus = shell(&format!(
+        "prometheus --config.file {root}/jobs.yml --storage.tsdb.path {root}/series --web.listen-address {address}"
+    ));
+    eventually("Prometheus runs", || TcpStream::connect(address).is_ok());
+    eventually("Prometheus has the metrics of both", || {
+        let (_, found) = get(address, "/api/v1/query?query=ios_tls_certificate_expiry_timestamp_seconds");
+        found.contains(r#""job":"http""#) && found.contains(r#""job":"https""#)
+    });
+}
+
+#[test]
+fn stock_clients_get_the_same_answers_with_tls() {
+    check_clients(false);
+}
+
+#[test]
+fn stock_clients_get_the_same_answers_with_client_certificates() {
+    check_clients(true);
+}

@@ -1,0 +1,178 @@
+//! Certificates as `openssl` makes them, at a real member: their kinds, their renewal, and what the log says.
+
+use crate::{
+    fixture::{Cluster, IOS, assert_success, connect, eventually, shell},
+    http::get,
+};
+use std::{fs, io::Write, process::Command};
+
+const P256: &str = "ecparam -name prime256v1 -genkey";
+const P521: &str = "ecparam -name secp521r1 -genkey";
+
+/// One member, whose directory also has the certificates. `NAME.crt` belongs to `NAME.key`.
+struct Member(Cluster);
+
+impl Member {
+    /// With the authority `ca`, and its certificate `good`.
+    fn prepare() -> Self {
+        let member = Self(Cluster::prepare(1, ""));
+        member.self_sign("ca", P256);
+        member.issue("good", "ca", P256, 30, "");
+        member
+    }
+
+    fn run(&self, line: &str) {
+        assert_success(&Command::new("sh").args(["-ec", line]).current_dir(self.0.root.path()).output().unwrap());
+    }
+
+    fn self_sign(&self, name: &str, key: &str) {
+        let host = self.0.addresses[0];
+        self.run(&format!(
+            "openssl {key} >{name}.key
+             openssl req -x509 -key {name}.key -subj /CN={name} -addext subjectAltName=IP:{host} -out {name}.crt"
+        ));
+    }
+
+    fn issue(&self, name: &str, issuer: &str, key: &str, days: i32, extension: &str) {
+        let extensions = format!("subjectAltName=IP:{}\n{extension}", self.0.addresses[0]);
+        fs::write(self.0.root.path().join("extensions"), extensions).unwrap();
+        self.run(&format!(
+            "openssl {key} >{name}.key
+             openssl req -new -key {name}.key -subj /CN={name} |
+             openssl x509 -req -CA {issuer}.crt -CAkey {issuer}.key -days {days} -extfile extensions -out {name}.crt"
+        ));
+    }
+
+    /// From version 3.2 on, `openssl` needs an option for that.
+    fn issue_version_1(&self, name: &str, issuer: &str, days: i32) {
+        let by = format!("-CA {issuer}.crt -CAkey {issuer}.key -days {days} -out {name}.crt");
+        self.run(&format!(
+            "openssl {P256} >{name}.key
+             openssl req -x509v1 -config /dev/null -key {name}.key -subj /CN={name} {by} ||
+             openssl req -new -key {name}.key -subj /CN={name} | openssl x509 -req {by}
+             openssl x509 -in {name}.crt -text | grep -q 'Version: 1 '"
+        ));
+    }
+
+    /// Starts with a copy of a certificate, and trusts clients of the `authorities`.
+    fn start(&mut self, own: &str, authorities: &str) {
+        self.run(&format!("cp {own}.crt own.crt; cp {own}.key own.key; cat {authorities} >trusted.crt"));
+        let root = self.0.root.path().display().to_string();
+        let settings = format!(
+            "export IOS_NODE_ETCD_CERTIFICATE={root}/own.crt IOS_NODE_ETCD_KEY={root}/own.key \
+             IOS_NODE_ETCD_CLIENT_CA={root}/trusted.crt"
+        );
+        self.0.start_member_after(0, &settings);
+        self.0.leader();
+    }
+
+    /// Whether curl is served with this certificate, by TLS 1.2 and by TLS 1.3.
+    fn serves(&self, client: &str) -> [bool; 2] {
+        ["1.2", "1.3"].map(|version| {
+            let mut curl = Command::new("curl");
+            curl.args(["-sf", "--noproxy", "*", "--tls-max", version, "--cacert", "trusted.crt"]);
+            curl.args(["--cert", &format!("{client}.crt"), "--key", &format!("{client}.key")]);
+            curl.arg(format!("https://{}/livez", self.0.etcd_address(0))).current_dir(self.0.root.path());
+            curl.output().unwrap().stdout == b"ok\n"
+        })
+    }
+
+    fn metric(&self, name: &str) -> f64 {
+        let page = get(self.0.http_address(0), "/metrics").1;
+        page.lines().find_map(|line| line.strip_prefix(name)).unwrap().trim().parse().unwrap()
+    }
+
+    fn wait_for_log(&self, words: &str) {
+        eventually(words, || self.0.log(0).contains(words));
+    }
+}
+
+#[test]
+fn the_kinds_of_certificates_that_etcd_accepts_are_accepted() {
+    let mut member = Member::prepare();
+    member.self_sign("ca521", P521);
+    member.issue("p521", "ca521", P521, 30, "");
+    member.self_sign("self", P256);
+    member.issue_version_1("version-1", "ca", 30);
+    member.start("p521", "ca.crt ca521.crt self.crt");
+    for client in ["good", "p521", "self", "version-1"] {
+        assert_eq!(member.serves(client), [true; 2], "{client}");
+    }
+}
+
+#[test]
+fn a_self_signed_certificate_serves_both_sides_of_an_import() {
+    let mut source = Member::prepare();
+    source.self_sign("self", P256);
+    source.issue_version_1("version-1", "ca", 30);
+    source.start("self", "self.crt ca.crt");
+    source.0.ios(&["put", "a", "1"]);
+    let (target, url) = (Cluster::start(1, ""), format!("https://{}", source.0.etcd_address(0)));
+    target.leader();
+    let path = |name| source.0.root.path().join(name).display().to_string();
+    let [authority, certificate, key] = ["self.crt", "version-1.crt", "version-1.key"].map(path);
+    let config = target.config().display().to_string();
+    let _import = shell(&format!(
+        "{IOS} import --config {config} --etcd {url} --cacert {authority} --cert {certificate} --key {key}"
+    ));
+    eventually("the key is imported", || get(target.http_address(0), "/keys/a") == (200, "1".to_owned()));
+}
+
+#[test]
+fn certificates_that_prove_nothing_are_refused() {
+    let mut member = Member::prepare();
+    // Another authority with the name of the trusted one, and a certificate that is trusted but is no authority.
+    member.run(&format!("openssl {P256} >false.key; openssl req -x509 -key false.key -subj /CN=ca -out false.crt"));
+    member.issue_version_1("forged", "false", 30);
+    member.issue_version_1("by-a-client", "good", 30);
+    member.issue("only-server", "ca", P256, 30, "extendedKeyUsage=serverAuth");
+    member.issue("expired", "ca", P256, -1, "");
+    member.self_sign("stranger", P256);
+    member.start("good", "ca.crt good.crt only-server.crt expired.crt");
+    for (client, why) in [
+        ("forged", "has X.509 version 1"),
+        ("by-a-client", "has X.509 version 1"),
+        ("only-server", "lacks the extended key usage clientAuth"),
+        ("expired", "the certificate has expired at"),
+        ("stranger", "is that of an authority"),
+    ] {
+        assert_eq!(member.serves(client), [false; 2], "{client}");
+        member.wait_for_log(why);
+    }
+    assert_eq!(member.metric("ios_tls_handshake_failures_total"), 10.0);
+    let log = member.0.log(0);
+    member.run(log.split_once("This makes a good one: ").unwrap().1.split_once('"').unwrap().0);
+    assert_eq!(member.serves("new"), [true; 2], "the advice works");
+}
+
+#[test]
+fn failed_handshakes_are_counted_and_logged_at_a_limited_rate() {
+    let mut member = Member::prepare();
+    member.start("good", "ca.crt");
+    drop(connect(member.0.etcd_address(0)));
+    for _ in 0..100 {
+        connect(member.0.etcd_address(0)).write_all(b"GET /livez HTTP/1.1\r\n\r\n").unwrap();
+    }
+    eventually("all are counted, but not the probe", || member.metric("ios_tls_handshake_failures_total") == 100.0);
+    member.wait_for_log("the client does not speak TLS");
+    assert!(member.0.log(0).matches("a TLS handshake has failed").count() < 20);
+}
+
+#[test]
+fn an_expired_certificate_does_not_replace_a_good_one() {
+    let mut member = Member::prepare();
+    member.issue("expired", "ca", P256, -1, "");
+    member.issue("renewed", "ca", P256, 60, "");
+    member.start("good", "ca.crt");
+    let days_left = || {
+        let expires = member.metric("ios_tls_certificate_expiry_timestamp_seconds");
+        ((expires - member.metric("ios_time_seconds")) / 86_400.0).round()
+    };
+    member.run("cp expired.crt own.crt; cp expired.key own.key");
+    member.wait_for_log("own.crt: has expired at");
+    assert_eq!((member.serves("good"), days_left()), ([true; 2], 30.0));
+    assert!(member.metric("ios_tls_reload_failures_total") > 0.0);
+    member.run("cp renewed.crt own.crt; cp renewed.key own.key");
+    eventually("the renewed one is used", || days_left() == 60.0);
+    assert_eq!(member.serves("good"), [true; 2]);
+}
