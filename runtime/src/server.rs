@@ -277,7 +277,16 @@ fn open<S: Service + Send>(
 
 fn watch_certificates(config: &ServerConfig, files: TlsFiles) -> Result<Certificates, ServerError> {
     let address = config.options.addresses.get(&config.node).and_then(|addresses| addresses.etcd.as_deref());
-    Certificates::watch(files, address).map_err(ServerError::Tls)
+    let certificates = Certificates::watch(files, address).map_err(ServerError::Tls)?;
+    let peers = config.listen_peers.as_ref().or(config.peers.get(&config.node));
+    let http = config.http.as_ref().map(|http| &http.address);
+    let open: Vec<&str> = [Some(&config.clients), peers, http].into_iter().flatten().map(String::as_str).collect();
+    tracing::warn!(
+        open = %open.join(","),
+        "TLS protects only the port for clients of etcd: anyone who reaches another port of this member can read and \
+         write all data without a certificate. Close those to other hosts with a firewall"
+    );
+    Ok(certificates)
 }
 
 /// Runs `work`, which has to be done before a server can start. Meanwhile the HTTP port answers that the member is

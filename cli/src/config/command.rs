@@ -203,11 +203,16 @@ fn warnings(file: &ClusterFile) -> Vec<String> {
         let ip = address.parse().map(|address: SocketAddr| address.ip());
         !ip.is_ok_and(|ip: IpAddr| ip.is_loopback()) && !address.starts_with("localhost:")
     };
-    let exposed: Vec<&str> =
-        file.members.iter().flat_map(|m| m.listens()).filter(is_exposed).map(String::as_str).collect();
+    let plain = file.members.iter().flat_map(|member| {
+        member.listens().filter(|address| file.tls.is_none() || member.listens_for_etcd() != Some(*address))
+    });
+    let exposed: Vec<&str> = plain.filter(is_exposed).map(String::as_str).collect();
     if !exposed.is_empty() {
         let all = exposed.join(", ");
         warnings.push(format!("{all}: reachable from other machines, without TLS and without passwords"));
+    }
+    if file.tls.is_some() {
+        warnings.push("TLS protects only the port for clients of etcd: the others give all data to anyone".to_owned());
     }
     warnings
 }

@@ -176,3 +176,15 @@ fn an_expired_certificate_does_not_replace_a_good_one() {
     eventually("the renewed one is used", || days_left() == 60.0);
     assert_eq!(member.serves("good"), [true; 2]);
 }
+
+#[test]
+fn a_member_with_tls_warns_that_its_other_ports_are_open() {
+    let mut member = Member::prepare();
+    member.start("good", "ca.crt");
+    member.wait_for_log("TLS protects only the port for clients of etcd");
+    assert!(member.0.log(0).contains(&format!("{},", member.0.client_address(0))));
+    let mut check = member.0.command(&["config", "check"]);
+    let output = check.envs([("IOS_NODE_ETCD_CERTIFICATE", "a"), ("IOS_NODE_ETCD_KEY", "b")]).output().unwrap();
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert!(text.contains("TLS protects only the port"), "{text}");
+}
