@@ -4,12 +4,15 @@ package integration
 
 import (
 	"context"
+	"crypto/tls"
 	"fmt"
 	"io/ioutil"
 	"math/rand"
 	"net"
+	"net/url"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"strings"
 	"sync"
 	"syscall"
@@ -47,6 +50,8 @@ type ClusterConfig struct {
 }
 
 type member struct {
+	number      int
+	cluster     *cluster
 	port        int
 	args        []string
 	server      *exec.Cmd
@@ -58,15 +63,23 @@ type member struct {
 	ServerConfig      config
 	ElectionTicks     int
 	DataDir           string
+	ClientURLs        []url.URL
+	SnapshotCount     uint64
+	s                 remote
 }
 
-type cluster struct{ Members []*member }
+type cluster struct {
+	Members []*member
+	cfg     *ClusterConfig
+	dir     string
+	// The ports of each member that the cluster ever had, as `$SERVER` takes them. Empty after its removal.
+	ports []string
+}
 
 type ClusterV3 struct {
 	*cluster
 	mu      sync.Mutex
 	clients []*clientv3.Client
-	dir     string
 }
 
 type grpcAPI struct {
@@ -93,63 +106,232 @@ func port() int {
 	}
 }
 
-func NewClusterV3(t testing.TB, cfg *ClusterConfig) *ClusterV3 {
-	if cfg.ClientTLS != nil || cfg.PeerTLS != nil || cfg.AuthToken != "" {
+func NewCluster(t testing.TB, size int) *cluster {
+	return NewClusterByConfig(t, &ClusterConfig{Size: size})
+}
+
+// NewClusterByConfig prepares members. They never use TLS with each other, because Ios has none.
+func NewClusterByConfig(t testing.TB, cfg *ClusterConfig) *cluster {
+	if (cfg.PeerTLS != nil && cfg.ClientTLS == nil) || cfg.AuthToken != "" {
 		t.Skip("not offered by this harness")
 	}
 	dir, _ := ioutil.TempDir("", "foreign")
-	c := &ClusterV3{cluster: &cluster{}, dir: dir}
-	var peers []string
-	ports := make([][2]int, cfg.Size)
-	for i := range ports {
-		ports[i] = [2]int{port(), port()}
-		peers = append(peers, fmt.Sprintf("%d:%d", ports[i][1], ports[i][0]))
+	c := &cluster{cfg: cfg, dir: dir}
+	for i := 0; i < cfg.Size; i++ {
+		c.Members = append(c.Members, c.newMember())
 	}
-	for i := range ports {
-		args := []string{fmt.Sprintf("%s/m%d", dir, i), fmt.Sprint(i), fmt.Sprint(ports[i][0]), fmt.Sprint(ports[i][1]), strings.Join(peers, ",")}
-		if cfg.MaxTxnOps != 0 {
-			args = append(args, fmt.Sprintf("--max-txn-ops=%d", cfg.MaxTxnOps))
+	return c
+}
+
+func (c *cluster) newMember() *member {
+	number, client, peer := len(c.ports), port(), port()
+	c.ports = append(c.ports, fmt.Sprintf("%d:%d", peer, client))
+	m := &member{number: number, port: client, cluster: c, cfg: c.cfg, ElectionTicks: electionTicks}
+	m.DataDir, m.ClientTLSInfo, m.s = fmt.Sprintf("%s/m%d", c.dir, number), c.cfg.ClientTLS, remote{m}
+	m.args = append([]string{m.DataDir, fmt.Sprint(number), fmt.Sprint(client), fmt.Sprint(peer), ""}, flags(c.cfg)...)
+	m.ClientURLs = []url.URL{{Scheme: "http", Host: m.GRPCAddr()}}
+	m.ServerConfig.PeerURLs = types.URLs{{Scheme: "http", Host: fmt.Sprintf("127.0.0.1:%d", peer)}}
+	return m
+}
+
+func flags(cfg *ClusterConfig) (args []string) {
+	if cfg.MaxTxnOps != 0 {
+		args = append(args, fmt.Sprintf("--max-txn-ops=%d", cfg.MaxTxnOps))
+	}
+	if cfg.MaxRequestBytes != 0 {
+		args = append(args, fmt.Sprintf("--max-request-bytes=%d", cfg.MaxRequestBytes))
+	}
+	if cfg.QuotaBackendBytes != 0 {
+		args = append(args, fmt.Sprintf("--quota-backend-bytes=%d", cfg.QuotaBackendBytes))
+	}
+	if cfg.WatchProgressNotifyInterval != 0 {
+		args = append(args, "--experimental-watch-progress-notify-interval="+cfg.WatchProgressNotifyInterval.String())
+	}
+	if info := cfg.ClientTLS; info != nil {
+		for flag, file := range map[string]string{"cert": info.CertFile, "key": info.KeyFile, "trusted-ca": info.TrustedCAFile} {
+			path, _ := filepath.Abs(file)
+			args = append(args, fmt.Sprintf("--%s-file=%s", flag, path))
 		}
-		if cfg.MaxRequestBytes != 0 {
-			args = append(args, fmt.Sprintf("--max-request-bytes=%d", cfg.MaxRequestBytes))
+		var suites []string
+		for _, suite := range info.CipherSuites {
+			suites = append(suites, tls.CipherSuiteName(suite))
 		}
-		if cfg.QuotaBackendBytes != 0 {
-			args = append(args, fmt.Sprintf("--quota-backend-bytes=%d", cfg.QuotaBackendBytes))
+		if suites != nil {
+			args = append(args, "--cipher-suites="+strings.Join(suites, ","))
 		}
-		if cfg.WatchProgressNotifyInterval != 0 {
-			args = append(args, "--experimental-watch-progress-notify-interval="+cfg.WatchProgressNotifyInterval.String())
-		}
-		m := &member{port: ports[i][0], args: args, cfg: cfg, ElectionTicks: electionTicks, DataDir: args[0]}
+	}
+	return args
+}
+
+func (c *cluster) Launch(t testing.TB) {
+	for _, m := range c.Members {
 		m.Restart(t)
-		c.Members = append(c.Members, m)
 	}
 	for _, m := range c.Members {
-		client, err := NewClientV3(m)
-		if err != nil {
-			t.Fatalf("no client: %v", err)
-		}
-		ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
-		for {
-			if _, err = client.Get(ctx, "/"); err == nil || ctx.Err() != nil {
-				break
+		m.WaitOK(t)
+	}
+}
+
+func NewClusterV3(t testing.TB, cfg *ClusterConfig) *ClusterV3 {
+	c := &ClusterV3{cluster: NewClusterByConfig(t, cfg)}
+	c.Launch(t)
+	for _, m := range c.Members {
+		if !cfg.SkipCreatingClient {
+			client, err := NewClientV3(m)
+			if err != nil {
+				t.Fatalf("no client: %v", err)
 			}
-		}
-		cancel()
-		if err != nil {
-			t.Fatalf("does not answer: %v", err)
-		}
-		if cfg.SkipCreatingClient {
-			client.Close()
-		} else {
 			c.clients = append(c.clients, client)
 		}
 	}
 	return c
 }
 
+// call gives a new client of a member to `use`.
+func (m *member) call(use func(context.Context, *clientv3.Client) error) error {
+	client, err := NewClientV3(m)
+	if err != nil {
+		return err
+	}
+	defer client.Close()
+	ctx, cancel := context.WithTimeout(context.Background(), RequestWaitTimeout)
+	defer cancel()
+	return use(ctx, client)
+}
+
+// retry repeats a call until it succeeds, for 30 seconds.
+func (m *member) retry(t testing.TB, use func(context.Context, *clientv3.Client) error) {
+	for end := time.Now().Add(30 * time.Second); ; time.Sleep(10 * tickDuration) {
+		if err := m.call(use); err == nil {
+			return
+		} else if time.Now().After(end) {
+			t.Fatalf("member %d: %v", m.number, err)
+		}
+	}
+}
+
+// addMember starts a member before it is added to Ios, and after it is added to etcd. Each demands that order.
+func (c *cluster) addMember(t testing.TB, isLearner bool) {
+	old, m := c.Members[0], c.newMember()
+	m.args = append(m.args, "--initial-cluster-state=existing")
+	isEtcd := os.Getenv("ETCD") != ""
+	if !isEtcd {
+		m.Restart(t)
+	}
+	old.retry(t, func(ctx context.Context, client *clientv3.Client) error {
+		add := client.MemberAdd
+		if isLearner {
+			add = client.MemberAddAsLearner
+		}
+		_, err := add(ctx, m.ServerConfig.PeerURLs.StringSlice())
+		return err
+	})
+	if isEtcd {
+		m.Restart(t)
+	}
+	c.Members = append(c.Members, m)
+	if !isLearner {
+		m.WaitOK(t)
+	}
+}
+func (c *cluster) AddMember(t testing.TB)                 { c.addMember(t, false) }
+func (c *cluster) AddAndLaunchLearnerMember(t testing.TB) { c.addMember(t, true) }
+
+func (c *cluster) GetLearnerMembers() (learners []*pb.Member, err error) {
+	err = c.Members[0].call(func(ctx context.Context, client *clientv3.Client) error {
+		list, err := client.MemberList(ctx)
+		for i := 0; err == nil && i < len(list.Members); i++ {
+			if list.Members[i].IsLearner {
+				learners = append(learners, list.Members[i])
+			}
+		}
+		return err
+	})
+	return learners, err
+}
+
+func (c *cluster) RemoveMember(t testing.TB, id uint64) {
+	if err := c.removeMember(t, id); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func (c *cluster) removeMember(t testing.TB, id uint64) error {
+	var removed *member
+	var others []*member
+	for _, m := range c.Members {
+		if uint64(m.ID()) == id {
+			removed = m
+		} else {
+			others = append(others, m)
+		}
+	}
+	err := others[0].call(func(ctx context.Context, client *clientv3.Client) error {
+		_, err := client.MemberRemove(ctx, id)
+		return err
+	})
+	if err == nil {
+		removed.Stop(t)
+		c.Members, c.ports[removed.number] = others, ""
+	}
+	return err
+}
+
+// clusterMustProgress writes a key, and reads it at every member. The original does that by version 2 of the protocol.
+func clusterMustProgress(t testing.TB, members []*member) {
+	key := fmt.Sprint("foo", rand.Int())
+	members[0].retry(t, func(ctx context.Context, client *clientv3.Client) error {
+		_, err := client.Put(ctx, key, "bar")
+		return err
+	})
+	for _, m := range members {
+		m.retry(t, func(ctx context.Context, client *clientv3.Client) error {
+			found, err := client.Get(ctx, key)
+			if err == nil && found.Count != 1 {
+				t.Fatalf("member %d lacks %s", m.number, key)
+			}
+			return err
+		})
+	}
+}
+
+// remote stands in for the server in the same process, as far as calls can do that.
+type remote struct{ m *member }
+
+func (s remote) ID() types.ID { return s.m.ID() }
+
+// status returns the ids of the member and of its leader, or zeros.
+func (s remote) status() (id, leader uint64) {
+	s.m.call(func(ctx context.Context, client *clientv3.Client) error {
+		status, err := toGRPC(client).Maintenance.Status(ctx, &pb.StatusRequest{})
+		if err == nil {
+			id, leader = status.Header.MemberId, status.Leader
+		}
+		return err
+	})
+	return id, leader
+}
+
+func (s remote) Alarm(_ context.Context, request *pb.AlarmRequest) (response *pb.AlarmResponse, err error) {
+	err = s.m.call(func(ctx context.Context, client *clientv3.Client) error {
+		response, err = toGRPC(client).Maintenance.Alarm(ctx, request)
+		return err
+	})
+	return response, err
+}
+
+func checkLeaderTransition(m *member, old uint64) uint64 {
+	for ; ; time.Sleep(tickDuration) {
+		if _, leader := m.s.status(); leader != 0 && leader != old {
+			return leader
+		}
+	}
+}
+
 func (m *member) GRPCAddr() string { return fmt.Sprintf("127.0.0.1:%d", m.port) }
 func (m *member) Restart(t testing.TB) error {
 	args := m.args
+	args[4] = strings.Join(m.cluster.ports, ",")
 	if m.QuotaBackendBytes != 0 {
 		args = append(args[:len(args):len(args)], fmt.Sprintf("--quota-backend-bytes=%d", m.QuotaBackendBytes))
 	}
@@ -160,10 +342,10 @@ func (m *member) Restart(t testing.TB) error {
 func (m *member) Stop(t testing.TB)      { m.server.Process.Kill(); m.server.Wait() }
 func (m *member) Terminate(t testing.TB) { m.Stop(t) }
 func (m *member) WaitOK(t testing.TB) {
-	c, e := NewClientV3(m)
-	if e == nil {
-		c.Close()
-	}
+	m.retry(t, func(ctx context.Context, client *clientv3.Client) error {
+		_, err := client.Get(ctx, "/")
+		return err
+	})
 }
 func (m *member) WaitStarted(t testing.TB)         { m.WaitOK(t) }
 func (c *ClusterV3) TakeClient(i int)              { c.mu.Lock(); c.clients[i] = nil; c.mu.Unlock() }
@@ -177,44 +359,55 @@ func (m *member) DropConnections() {
 	exec.Command("ss", "-K", "sport", "=", fmt.Sprint(m.port)).Run()
 }
 
-// Metric reads a metric by its name in etcd. Ios has a name of its own for the only one that tests read.
+// The metrics of Ios that stand for those of etcd.
+var metrics = map[string]string{
+	"etcd_debugging_mvcc_watcher_total":          "ios_etcd_watches",
+	"etcd_debugging_mvcc_db_total_size_in_bytes": "ios_state_bytes",
+	"etcd_mvcc_db_total_size_in_bytes":           "ios_state_bytes",
+	"etcd_mvcc_db_total_size_in_use_in_bytes":    "ios_state_bytes",
+	"etcd_server_quota_backend_bytes":            "ios_state_quota_bytes",
+}
+
+// Metric reads a metric by its name in etcd.
 func (m *member) Metric(name string) (string, error) {
-	if os.Getenv("ETCD") == "" {
-		name = strings.ReplaceAll(name, "etcd_debugging_mvcc_watcher_total", "ios_etcd_watches")
+	if own, isKnown := metrics[name]; isKnown && os.Getenv("ETCD") == "" {
+		name = own
 	}
 	out, err := exec.Command("curl", "-s", "http://"+m.GRPCAddr()+"/metrics").Output()
 	for _, line := range strings.Split(string(out), "\n") {
-		if strings.HasPrefix(line, name) {
+		if strings.HasPrefix(line, name+" ") {
 			return strings.Split(line, " ")[1], err
 		}
 	}
-	return "", err
+	return "", fmt.Errorf("there is no metric %s", name)
 }
 
-// Tests that need a server in the same process are skipped. The rest of this file only lets them compile.
+func fixture(folder, name string) transport.TLSInfo {
+	return transport.TLSInfo{
+		KeyFile: folder + name + ".key.insecure", CertFile: folder + name + ".crt", TrustedCAFile: folder + "ca.crt",
+		ClientCertAuth: true,
+	}
+}
 
-var testTLSInfo, testTLSInfoIP, testTLSInfoExpired, testTLSInfoExpiredIP transport.TLSInfo
+var testTLSInfo, testTLSInfoIP = fixture("fixtures/", "server"), fixture("fixtures/", "server-ip")
+var testTLSInfoExpired = fixture("fixtures-expired/", "server")
+var testTLSInfoExpiredIP = fixture("fixtures-expired/", "server-ip")
 
-func NewClusterByConfig(t testing.TB, cfg *ClusterConfig) *cluster { t.Skip("TLS"); return nil }
-func (c *cluster) Launch(t testing.TB)                             {}
-func (c *cluster) WaitLeader(t testing.TB) int                     { return c.waitLeader(t, c.Members) }
+func (c *cluster) WaitLeader(t testing.TB) int { return c.waitLeader(t, c.Members) }
 func (c *cluster) waitLeader(t testing.TB, ms []*member) int {
-	for {
+	for ; ; time.Sleep(tickDuration) {
 		for i, m := range ms {
-			client, err := NewClientV3(m)
-			if err != nil {
-				continue
-			}
-			ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-			s, err := client.Status(ctx, m.GRPCAddr())
-			cancel()
-			client.Close()
-			if err == nil && s.Leader == s.Header.MemberId {
+			if id, leader := m.s.status(); id != 0 && id == leader {
 				return i
 			}
 		}
-		time.Sleep(tickDuration)
 	}
+}
+func (c *cluster) Terminate(t testing.TB) {
+	for _, m := range c.Members {
+		m.Stop(t)
+	}
+	os.RemoveAll(c.dir)
 }
 func (c *ClusterV3) Terminate(t testing.TB) {
 	for _, client := range c.clients {
@@ -222,14 +415,17 @@ func (c *ClusterV3) Terminate(t testing.TB) {
 			client.Close()
 		}
 	}
-	for _, m := range c.Members {
-		m.Stop(t)
-	}
-	os.RemoveAll(c.dir)
+	c.cluster.Terminate(t)
 }
 
-func NewClientV3(m *member) (*clientv3.Client, error) {
-	return newClientV3(clientv3.Config{Endpoints: []string{m.GRPCAddr()}, DialTimeout: 5 * time.Second, DialOptions: append([]grpc.DialOption{grpc.WithBlock()}, m.DialOptions...),
+func NewClientV3(m *member) (client *clientv3.Client, err error) {
+	var secure *tls.Config
+	if m.ClientTLSInfo != nil {
+		if secure, err = m.ClientTLSInfo.ClientConfig(); err != nil {
+			return nil, err
+		}
+	}
+	return newClientV3(clientv3.Config{TLS: secure, Endpoints: []string{m.GRPCAddr()}, DialTimeout: 5 * time.Second, DialOptions: append([]grpc.DialOption{grpc.WithBlock()}, m.DialOptions...),
 		MaxCallSendMsgSize: m.cfg.ClientMaxCallSendMsgSize, MaxCallRecvMsgSize: m.cfg.ClientMaxCallRecvMsgSize})
 }
 func WaitClientV3(t testing.TB, kv clientv3.KV) {
@@ -242,7 +438,7 @@ func WaitClientV3(t testing.TB, kv clientv3.KV) {
 	t.Fatal("timed out waiting for client")
 }
 
-type config struct{}
+type config struct{ PeerURLs types.URLs }
 
 func (config) ElectionTimeout() time.Duration { return 100 * time.Millisecond }
 func (config) ReqTimeout() time.Duration      { return 5*time.Second + 200*time.Millisecond }
@@ -255,14 +451,15 @@ func (m *member) StopNotify() <-chan struct{}                { return closed() }
 func (m *member) ReadyNotify() <-chan struct{}               { return closed() }
 func (m *member) InjectPartition(t testing.TB, _ ...*member) { t.Skip("no partitions here") }
 func (m *member) ID() types.ID {
-	c, _ := NewClientV3(m)
-	defer c.Close()
-	s, _ := c.Status(context.Background(), m.GRPCAddr())
-	return types.ID(s.Header.MemberId)
+	id, _ := m.s.status()
+	return types.ID(id)
 }
+
+// Tests that need a server in the same process are skipped. The rest of this file only lets them compile.
+
 func (c *ClusterV3) MustNewMember(t testing.TB, _ *clientv3.MemberAddResponse) *member {
-	t.Skip("no")
+	t.Skip("not offered by this harness")
 	return nil
 }
-func (c *ClusterV3) AddAndLaunchLearnerMember(t testing.TB)   { t.Skip("no") }
-func (c *ClusterV3) GetLearnerMembers() ([]*pb.Member, error) { return nil, nil }
+func (m *member) Launch() error            { panic("not offered by this harness") }
+func (s remote) TransferLeadership() error { panic("not offered by this harness") }
