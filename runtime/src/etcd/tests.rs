@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     disk::SyncTimes,
-    host_info::{HostInfo, Machine},
+    host_info::{Elections, HostInfo, Machine},
     http::VERSION,
     notes::Counters,
     opening::serve_meanwhile,
@@ -19,6 +19,7 @@ use mio::{Events, Poll, Waker};
 use std::{
     io::{self, Read, Write},
     net::{SocketAddr, TcpStream as Socket},
+    sync::Arc,
     time::Duration,
 };
 
@@ -118,7 +119,8 @@ impl Side {
             files_wanted: 20,
             started: Time(1),
             started_unix_ns: 0,
-            joined: VecDeque::new(),
+            elections: Elections::default(),
+            loopback: Arc::default(),
         };
         let mut latencies = Latencies::default();
         latencies.reads.record(Span::micros(1500));
