@@ -90,6 +90,11 @@ impl Member {
         self.status.view.round << 6 | u64::from(self.status.view.node.0)
     }
 
+    /// Whether it follows the log without a vote. It then passes no requests to the leader.
+    pub(crate) fn is_learner(&self) -> bool {
+        self.status.role == "learner"
+    }
+
     fn cluster(&self) -> u64 {
         self.status.cluster.map_or(0, |cluster| cluster.0 as u64)
     }
@@ -685,6 +690,9 @@ impl Call {
     }
 
     async fn submit(&self, ask: Ask, payload: Bytes, is_urgent: bool) -> Result<(Revision, Bytes), Error> {
+        if ask != Ask::Read(ReadMode::Stale) && self.member(Member::is_learner) {
+            return Err(error::AT_LEARNER);
+        }
         let request = {
             let mut state = self.state.borrow_mut();
             let (request, deadline) = (state.number(self.id), state.now + PATIENCE);

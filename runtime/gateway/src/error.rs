@@ -95,6 +95,7 @@ pub(crate) const MEMBER_NOT_FOUND: Error = Error::new(NotFound, "etcdserver: mem
 pub(crate) const PEER_URL_EXISTS: Error = Error::new(FailedPrecondition, "etcdserver: Peer URLs already exists");
 pub(crate) const BAD_MEMBER_URLS: Error = Error::new(InvalidArgument, "etcdserver: given member URLs are invalid");
 pub(crate) const NOT_LEARNER: Error = Error::new(FailedPrecondition, "etcdserver: can only promote a learner member");
+pub(crate) const AT_LEARNER: Error = Error::new(Unavailable, "etcdserver: rpc not supported for learner");
 pub(crate) const BAD_MESSAGE: Error = Error::new(Code::Internal, "the message cannot be decoded");
 pub(crate) const NO_MESSAGE: Error = Error::new(Code::Internal, "the call has no request");
 pub(crate) const COMPRESSED: Error =

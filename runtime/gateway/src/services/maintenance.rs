@@ -40,7 +40,7 @@ pub async fn status(call: &Call, _: StatusRequest) -> Result<StatusResponse, Err
             raft_applied_index: status.applied.0,
             errors: errors.into_iter().collect(),
             db_size_in_use: member.state_bytes.cast_signed(),
-            is_learner: false,
+            is_learner: member.is_learner(),
             storage_version: call.version().of_cluster().to_string(),
             db_size_quota: 0,
             downgrade_info: None,

@@ -288,3 +288,13 @@ fn one_turn_decompresses_only_a_share() {
     };
     assert_eq!([(); 3].map(turn), [4, 4, 2]);
 }
+
+#[test]
+fn a_learner_refuses_what_it_cannot_serve() {
+    let mut world = World::new();
+    world.role = "learner";
+    let mut read = |serializable| world.range(&RangeRequest { key: bytes("a"), serializable, ..Default::default() });
+    assert!(read(true).is_ok());
+    assert_eq!(read(false), failure(14, "etcdserver: rpc not supported for learner"));
+    assert!(world.call::<StatusResponse>("/etcdserverpb.Maintenance/Status", &StatusRequest {}).unwrap().is_learner);
+}
