@@ -14,7 +14,7 @@ use crate::{
 use ios_core::{ids::NodeId, time::Span};
 use runtime::{
     client::ask_status,
-    directory::{Directory, DirectoryError},
+    directory::{Directory, DirectoryError, Owner},
 };
 use signal_hook::{
     consts::{SIGINT, SIGTERM},
@@ -138,6 +138,12 @@ pub fn run(global: &Global, dev: &Dev) -> Result<Exit, Failure> {
     cluster.choose_etcd_ports();
     let root = match &dev.data {
         Some(data) => {
+            // Its members would refuse to start. A new directory belongs to root, and so do theirs in it.
+            if let Some(owner) = Owner::other_than_root(data).filter(|_| data.exists()) {
+                let error = DirectoryError::OtherOwner { path: data.clone(), owner };
+                let command = shell_commands::as_user(owner, &shell_commands::own_command());
+                return Err(Failure::new(Exit::Usage, format!("{error}. Run it as that user: {command}")));
+            }
             let failed = |error| Failure::system(&format!("make {}", data.display()), error);
             fs::create_dir_all(data).map_err(failed)?;
             std::path::absolute(data).map_err(failed)?

@@ -180,10 +180,12 @@ impl Directory {
 
     /// Refuses root a directory of another user. A member checks this before it writes anything.
     pub fn check_owner(path: &Path) -> Result<(), DirectoryError> {
-        match Owner::other_than_root(path) {
-            Some(owner) => Err(DirectoryError::OtherOwner { path: path.to_owned(), owner }),
-            None => Ok(()),
-        }
+        let Some(owner) = Owner::other_than_root(path) else { return Ok(()) };
+        Err(match survey(path)? {
+            // The path is wrong, and nobody should be advised to change the owner of these files.
+            Survey::Foreign(found) => DirectoryError::Foreign { path: path.to_owned(), found },
+            _ => DirectoryError::OtherOwner { path: path.to_owned(), owner },
+        })
     }
 
     /// Checks the permissions of all files at once. The journal would take a file that it may not read for a damaged

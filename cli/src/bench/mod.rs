@@ -33,7 +33,7 @@ pub use probe::{disk, put};
 
 use crate::{
     arguments::Global,
-    connection::{client_options, endpoints},
+    connection::{check_ports, client_options, endpoints},
     exit::{Exit, Failure},
 };
 use arguments::{BenchRun, BenchSweep, Load};
@@ -120,6 +120,7 @@ fn on_cluster(
         return outcome;
     }
     let endpoints = endpoints(global)?;
+    check_ports(&endpoints)?;
     let servers = Servers::find(&endpoints);
     measure(&Target { endpoints, servers, client })
 }

@@ -51,6 +51,7 @@ fn another_port_of_a_member_is_named_without_waiting_for_the_timeout() {
             &["health", "--wait"],
             &["doctor"],
             &["transfer"],
+            &["bench", "run"],
             &["member", "ls"],
             &["cluster", "show"],
         ] {

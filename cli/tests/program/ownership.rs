@@ -103,6 +103,10 @@ fn root_leaves_no_files_in_the_directory_of_a_service() {
     let members = [start(0), start(1)];
     cluster.ios(&["health", "--wait"]);
     assert_eq!(as_root("serve --id 0 --init --data new").0, 2);
+    let (code, text) = as_root("dev --base-port 19310 --data .");
+    assert!(code == 2 && text.contains("belongs to user 61234"), "{text}");
+    let (code, text) = as_root("serve --id 0 --data .");
+    assert!(code == 2 && text.contains("does not belong to a member") && !text.contains("chown"), "{text}");
     assert_eq!(as_root("backup a.backup").0, 0);
 
     // The command that the doctor prints works for root.

@@ -109,6 +109,7 @@ pub fn abuse(global: &Global, bench: &BenchAbuse) -> Result<Exit, Failure> {
     }
     if !is_local {
         let endpoints = connection::endpoints(global)?;
+        connection::check_ports(&endpoints)?;
         return on_cluster(global, bench, size, &endpoints, &[], || Ok(()));
     }
     let directory = TempDir::create(&bench.data)?;
