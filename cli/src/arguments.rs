@@ -256,8 +256,9 @@ pub enum Command {
     Backup(Backup),
     /// Format a data directory for one member of a new cluster with the state of a backup
     ///
-    /// Run this for every member, with the same file, then start them. Revisions and fencing tokens continue above all
-    /// that the old cluster has given out. Its sessions and leases have ended, together with the keys of the leases.
+    /// Run this for every member, with the same file, then start them. Revisions and fencing tokens continue at a
+    /// number made of the time of day, so none is given out twice if the clocks are right. Leases keep their keys, get
+    /// new ids, and their time starts again.
     #[command(before_help = "Example:\n  ios restore ios.backup --id 0 --config ios.toml --data /var/lib/ios")]
     Restore(Restore),
     /// Make a new cluster from the disks that are left when a quorum is lost for good

@@ -1,23 +1,27 @@
-//! Founds a new cluster from the state of another one.
+//! Bootstraps a new cluster from the state of another one.
 //!
-//! A backup is the snapshot of one member. To restore it, every first member of the new cluster formats its data
-//! directory with that state. Then the members meet and found their cluster as always, with a new id, and go on from
-//! there as if each had taken this snapshot itself.
+//! To restore a backup, every first member of the new cluster formats its data directory with that state. Then the
+//! members meet and bootstrap their cluster as always, with a new id. The first leader proposes a *start*: a log entry
+//! with its time of day. Revisions, lease ids and session ids continue at [`first_number`] of that time.
 //!
 //! # Why it is safe
 //! - *No mixture.* Members that were restored from different backups, or some of them from none, refuse each other: see
-//!   [`crate::journal::Founding`]. A cluster is founded only when all of its first members have met, so either all of
-//!   them have the same state, or there is no cluster.
-//! - *Nothing is given out twice.* The old cluster may have gone on after the backup. So index and revision continue
-//!   [`DISTANCE`] later. Session ids are made of indexes, and fencing tokens are revisions, so those of the new cluster
-//!   are higher than all that the old one has given out. One backup may found several clusters, one after another. Each
-//!   is a new *generation*, and begins that many distances later.
-//! - *Nothing of the old cluster's clients is left.* Their sessions and leases have ended, with the keys of the leases.
-//!   Watches and reads of old revisions are refused as compacted, because nobody knows what happened between.
+//!   [`crate::journal::Founding`]. A cluster exists only when all of its first members have met, so either all of them
+//!   have the same state, or there is no cluster.
+//! - *One start.* The formatted state depends on no clock. The time of day enters only through the log, so all members
+//!   execute the same one, also after a crash. Several leaders may each propose a start. The first in the log counts,
+//!   and the others do nothing.
+//! - *Nothing before it.* A leader opens its window only when it has executed a start, and no member serves reads or
+//!   watches before it has. So no client sees a number of the old cluster as the current one.
+//! - *Nothing is given out twice.* Two restores share no state, but time passes between them. Each begins at the number
+//!   of microseconds since 1970, and a cluster counts more slowly than that on average. This relies on the clock of the
+//!   first leader.
+//! - *Nothing of the old cluster's clients is left.* Their sessions have ended, and their leases have new ids. Watches
+//!   and reads of old revisions are refused as compacted, because nobody knows what happened between.
 
 use crate::{
     configuration::{Configuration, ConfigurationHistory},
-    ids::NodeId,
+    ids::{Index, NodeId},
     interface::DiskAction,
     journal::{Founding, Identity},
     options::SNAPSHOT_BLOCK_MAX,
@@ -26,10 +30,83 @@ use crate::{
         snapshot::{COUNT_MAX, Snapshotter},
     },
 };
+use core::ops::Range;
 
-/// How much later index and revision continue in each generation. With 10,000 writes a second, the old cluster would
-/// have to go on for five days after the backup to count as far, and with 280,000 for four hours.
+/// How much later the log continues, and at least the revision if the clock is wrong. With 10,000 writes a second, the
+/// old cluster would have to go on for five days after the backup to count as far.
 pub const DISTANCE: u64 = 1 << 32;
+
+/// The readings of a clock that can be right, in microseconds since 1970: from 2025 to 2219. The end leaves 2^50
+/// numbers below 2^53, up to which JSON parsers keep integers exact.
+const PLAUSIBLE: Range<u64> = 1_735_689_600_000_000..(1 << 53) - (1 << 50);
+
+/// The first revision and ids by the clock. `None` if the clock cannot be right, or is behind `highest`, the highest
+/// number of the backup.
+pub fn clock_number(highest: u64, unix_ns: u64) -> Option<u64> {
+    Some(unix_ns / 1000).filter(|micros| PLAUSIBLE.contains(micros) && *micros > highest)
+}
+
+/// The first revision and ids of a restored cluster. It is above `highest` for any clock, so a wrong one never prevents
+/// a restore. Even then the time takes part, so that two restores are unlikely to overlap.
+pub fn first_number(highest: u64, unix_ns: u64) -> u64 {
+    clock_number(highest, unix_ns).unwrap_or(highest + DISTANCE + unix_ns / 1000 % (1 << 40))
+}
+
+/// What a restore does with leases and their keys.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RestoredLeases {
+    /// They stay under new ids, and their time starts again.
+    Keep,
+    Drop,
+}
+
+/// What a cluster has begun with. It is part of the replicated state.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Origin {
+    /// An empty state.
+    Empty,
+    /// A backup, whose revisions and ids reach up to `highest`. No start is executed yet.
+    Waiting { highest: u64 },
+    /// A backup. The start at `index` has made revisions and ids continue at `first`.
+    Started { index: Index, first: u64 },
+}
+
+impl Origin {
+    pub fn is_waiting(self) -> bool {
+        matches!(self, Origin::Waiting { .. })
+    }
+
+    /// The index in the ids of the sessions that are registered at `at`.
+    pub(crate) fn session_index(self, at: Index) -> Index {
+        match self {
+            Origin::Started { index, first } => Index(first + (at.0 - index.0)),
+            Origin::Empty | Origin::Waiting { .. } => at,
+        }
+    }
+
+    /// The form in a snapshot, which has none for [`Origin::Empty`].
+    pub(crate) fn words(self) -> [u64; 2] {
+        match self {
+            Origin::Empty => [0, 0],
+            Origin::Waiting { highest } => [0, highest],
+            Origin::Started { index, first } => [index.0, first],
+        }
+    }
+
+    /// Reads that form in the snapshot at `applied`. `None` if no replica can have written it.
+    pub(crate) fn from_words([index, number]: [u64; 2], applied: Index) -> Option<Self> {
+        match Index(index) {
+            Index::ZERO => (number < COUNT_MAX / 2).then_some(Origin::Waiting { highest: number }),
+            index => (index <= applied && number <= COUNT_MAX).then_some(Origin::Started { index, first: number }),
+        }
+    }
+
+    /// Includes it in the hash of the whole state.
+    pub(crate) fn hash_with(self, state: u64) -> u64 {
+        let [index, number] = self.words();
+        if self == Origin::Empty { state } else { hash_words([state, index, number]) }
+    }
+}
 
 /// Formats a data directory with the state of a backup. Yields the operations in their order; each must be durable
 /// before the next. The last one creates the identity.
@@ -43,28 +120,31 @@ pub struct Restoration<S> {
 }
 
 impl<S: Service> Restoration<S> {
-    /// `state` is that of the backup. All members must have the same `generation`, which is 1 for the first cluster
-    /// that is founded from this backup. `random` must be a random number. Returns `None` if the state has counted so
-    /// far that there is no room for this generation.
+    /// `state` is that of the backup. All members must have the same `leases`. `random` must be a random number.
+    /// Returns `None` if the state has counted so far that there is no room to go on.
     pub fn new(
         node: NodeId,
         configuration: &Configuration,
         state: Machine<S>,
-        generation: u32,
+        leases: RestoredLeases,
         random: u64,
     ) -> Option<Self> {
-        let distance = u64::from(generation) * DISTANCE;
-        let room = (COUNT_MAX / 2).checked_sub(distance)?;
-        if state.applied().0.max(state.revision().0) >= room {
+        let mut machine = state.prepare_restore(leases);
+        let [_, highest] = machine.origin().words();
+        if machine.applied().0.max(highest) >= COUNT_MAX / 2 {
             return None;
         }
-        let origin = hash_words([state.applied().0, state.state_hash(), u64::from(generation)]);
-        let mut machine = state.refound(distance);
+        let origin = hash_words([machine.applied().0, machine.state_hash()]);
         let history = ConfigurationHistory::new(configuration.clone());
         let snapshotter = Snapshotter::begin(&mut machine, &history);
         let position = (snapshotter.index(), snapshotter.state_hash());
         let (founding, create) = Founding::begin(node, (origin, random), configuration, position, SNAPSHOT_BLOCK_MAX);
         Some(Self { machine, snapshotter, create: Some(create), founding: Some(founding) })
+    }
+
+    /// The state that the disk will have.
+    pub fn state(&self) -> &Machine<S> {
+        &self.machine
     }
 
     /// The identity that the disk will have. `None` after the last operation.
@@ -91,68 +171,4 @@ impl<S: Service> Iterator for Restoration<S> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::{
-        Node, NodeConfig,
-        batch::{BatchBuilder, Command, Stamp},
-        configuration::ConfigurationDraft,
-        ids::{Index, LeaseId, Revision, Sequence, SessionId},
-        options::Options,
-        ram_disk::RamDisk,
-        service::store::{Operation, Store, request::encode},
-        time::{Span, Time},
-    };
-    use alloc::{vec, vec::Vec};
-
-    /// A session that has written a key, and another one with a lease.
-    fn state() -> Machine<Store> {
-        let mut machine = Machine::new(Store::default(), Span::secs(60));
-        let (session, lease) = (SessionId { index: Index(1), position: 0 }, LeaseId(7));
-        let operations = [
-            Operation::put(b"a", b"1"),
-            Operation::Grant { lease, ttl: Span::secs(9) },
-            Operation::put_with_lease(b"b", b"2", lease),
-        ];
-        let requests = operations.iter().zip(1..).map(|(operation, sequence)| {
-            let payload = encode(core::slice::from_ref(operation)).unwrap();
-            Command::Request { session, sequence: Sequence(sequence), acked: Sequence(0), payload }
-        });
-        for (index, command) in (1..).zip([Command::Register].into_iter().chain(requests)) {
-            let mut batch = BatchBuilder::default();
-            batch.push(&command);
-            machine.apply(Index(index), &batch.finish(Stamp::of_nobody(Time(1))), &mut vec![], &mut vec![]);
-        }
-        machine
-    }
-
-    #[test]
-    fn every_member_begins_with_the_same_state_without_sessions_and_leases() {
-        let members: Vec<NodeId> = (0..3).map(NodeId).collect();
-        let draft = ConfigurationDraft { members: members.clone(), ..Default::default() };
-        let configuration = Configuration::new(draft).unwrap();
-        let restoration = |node: NodeId, generation| {
-            Restoration::new(node, &configuration, state(), generation, u64::from(node.0)).unwrap()
-        };
-        let genesis = |node, generation| restoration(node, generation).identity().unwrap().genesis;
-        let mut hashes = Vec::new();
-        for node in members {
-            let mut disk = RamDisk::default();
-            for action in restoration(node, 2) {
-                disk.perform(&action);
-            }
-            let config = NodeConfig { node, configuration: configuration.clone(), options: Options::default() };
-            let opened = Node::open(config, Store::default(), 1, Time::ZERO, &mut disk).unwrap();
-            let (status, store) = (opened.status(), opened.service());
-            let (index, revision) = (Index(4 + 2 * DISTANCE), Revision(3 + 2 * DISTANCE));
-            assert_eq!((status.applied, status.revision, store.oldest()), (index, revision, revision));
-            assert_eq!((status.sessions, store.next_expiry(), store.len()), (0, None, 1));
-            assert!(store.get(b"a").is_some());
-            assert_eq!(genesis(node, 2), genesis(NodeId(0), 2));
-            assert_ne!(genesis(node, 2), genesis(node, 1));
-            hashes.push(status.state_hash);
-        }
-        assert!(hashes.iter().all(|hash| *hash == hashes[0]));
-        assert!(Restoration::new(NodeId(0), &configuration, state(), u32::MAX, 1).is_none());
-    }
-}
+mod tests;

@@ -6,6 +6,7 @@
 //! change   03  01 00  epoch u32  the configuration of that epoch, in postcard
 //!          03  02 00  the same, and the disk that votes for each member
 //!          03  03 00  the same, and the addresses of each member
+//! start    04  time of day u64, in nanoseconds since 1970
 //! client   02  log time u64  count u32  view u64+u8  since u64  command*
 //!          01  the same without view and since, as in versions 1 and 2 of the disk format; only read
 //! command  00                                                            register a session
@@ -14,7 +15,8 @@
 //!          03  session u64+u32                                           close a session
 //! ```
 //! All integers are little-endian. A client batch without commands is a tick: it only advances log time. A change has
-//! no commands and no log time. Programs that know no epochs refuse it.
+//! no commands and no log time. Programs that know no epochs refuse it. A start has neither. It is only in the log of a
+//! [restored](crate::backup) cluster.
 
 use crate::{
     configuration::Change,
@@ -95,6 +97,7 @@ const NOOP: u8 = 0;
 const CLIENT_BEFORE: u8 = 1;
 const CLIENT: u8 = 2;
 const CHANGE: u8 = 3;
+const START: u8 = 4;
 const REGISTER: u8 = 0;
 const REQUEST: u8 = 1;
 const KEEP_ALIVE: u8 = 2;
@@ -166,6 +169,16 @@ impl Batch {
         Self::from_checked(Bytes::from(bytes))
     }
 
+    /// The entry that starts a restored cluster. `unix_ns` is the leader's time of day.
+    pub fn start(unix_ns: u64) -> Self {
+        Self::from_checked([&[START][..], &unix_ns.to_le_bytes()].concat().into())
+    }
+
+    /// The time of day in a start; `None` for other batches.
+    pub fn starts_at(&self) -> Option<u64> {
+        if self.bytes()[0] == START { read_u64(self.bytes(), 1) } else { None }
+    }
+
     /// Whether it names the configuration of an epoch.
     #[inline]
     pub fn is_change(&self) -> bool {
@@ -217,11 +230,11 @@ impl Batch {
         self.bytes()[0] == NOOP
     }
 
-    /// The log time of the batch; `None` for a no-op and for a change.
+    /// The log time of the batch; `None` for a no-op, a change and a start.
     pub fn stamp(&self) -> Option<Stamp> {
         let word = |at| read_u64(self.bytes(), at).expect("checked by decode");
         match self.bytes()[0] {
-            NOOP | CHANGE => None,
+            NOOP | CHANGE | START => None,
             CLIENT_BEFORE => Some(Stamp::of_nobody(Time(word(1)))),
             _ => {
                 let view = View { round: word(VIEW), node: NodeId(self.bytes()[SINCE - 1]) };
@@ -236,7 +249,7 @@ impl Batch {
         if counts { read_u32(self.bytes(), 9).expect("checked by decode") as usize } else { 0 }
     }
 
-    /// Whether it has no commands: true for a no-op, a tick and a change.
+    /// Whether it has no commands: true for a no-op, a tick, a change and a start.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -288,6 +301,7 @@ impl fmt::Display for Batch {
             return write!(f, "change to epoch {epoch}");
         }
         match self.stamp() {
+            None if self.starts_at().is_some() => f.write_str("start"),
             None => f.write_str("noop"),
             Some(_) if self.is_empty() => f.write_str("tick"),
             Some(_) => write!(f, "{}[{}]", self.digest(), self.len()),
@@ -398,6 +412,7 @@ fn head(kind: u8) -> usize {
 fn is_batch(bytes: &[u8]) -> bool {
     match bytes.first() {
         Some(&NOOP) => bytes.len() == 1,
+        Some(&START) => bytes.len() == 1 + 8,
         Some(&CHANGE) => read_change(bytes).is_some(),
         Some(&kind @ (CLIENT | CLIENT_BEFORE)) => {
             let Some(count) = read_u32(bytes, 9) else { return false };

@@ -263,7 +263,7 @@ impl ConnectionId {
 /// The id of a session: the position in the log at which it was registered.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct SessionId {
-    /// The index of the batch that registered it.
+    /// The index of the batch that registered it. A restored cluster counts it from its first revision.
     pub index: Index,
     /// The position within that batch.
     pub position: u32,

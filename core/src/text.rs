@@ -468,6 +468,7 @@ impl Display for Input {
             Input::Wake => f.write_str("wake"),
             Input::Shutdown => f.write_str("shutdown"),
             Input::Transferring { peer } => write!(f, "transferring {peer}"),
+            Input::TimeOfDay { unix_ns } => write!(f, "time of day {unix_ns}"),
             Input::DiskBlocked { blocked } => {
                 write!(f, "the disk takes {}", if *blocked { "no writes" } else { "writes again" })
             }

@@ -232,6 +232,9 @@ impl<S: Service> EventLoop<S> {
     fn collect_inputs(&mut self) {
         let now = self.clock.now();
         let LoopState { inputs, peer_read_buffer, read_buffer, stopping, blocked, .. } = &mut self.state;
+        if self.node.origin().is_waiting() {
+            inputs.push_front(Input::TimeOfDay { unix_ns: unix_ns() });
+        }
         self.peers.turn(now, self.poll.registry(), peer_read_buffer, inputs);
         self.clients.turn(now, self.poll.registry(), read_buffer, inputs);
         // A sync may have ended during these reads. Taking its completion now lets the requests just read join the next

@@ -26,7 +26,7 @@ use crate::{
 };
 use ios_core::{
     Node, NodeConfig, OpenError,
-    backup::Restoration,
+    backup::{Origin, Restoration, RestoredLeases, clock_number},
     configuration::{Configuration, ConfigurationDraft},
     ids::{DiskNonce, NodeId},
     interface::{DiskAction, FileId},
@@ -321,6 +321,9 @@ fn open_node<S: Service>(
     if let Err(error) = directory.record_genesis(&genesis) {
         tracing::warn!(%error, "until the next start, do not change [cluster] or [[member]] in the configuration file");
     }
+    if let Some(warning) = clock_warning(node.origin()) {
+        tracing::warn!("{warning}");
+    }
     let has_settings = |other: &Configuration| {
         let members = other.members().to_vec();
         *other.draft() == ConfigurationDraft { members, ..config.configuration.draft().clone() }
@@ -369,23 +372,36 @@ pub fn format_to_join(
 }
 
 /// Formats a blank data directory with the state of a backup, for a first member of a new cluster. All of them must get
-/// the same state and `generation`: see [`Restoration`].
+/// the same state and `leases`: see [`Restoration`]. Returns the origin of that state.
 pub fn restore<S: Service>(
     data: &Path,
     node: NodeId,
     configuration: &Configuration,
     state: service::Machine<S>,
-    generation: u32,
-) -> Result<(), ServerError> {
+    leases: RestoredLeases,
+) -> Result<Origin, ServerError> {
     let random = random().map_err(system("draw a random number"))? as u64;
-    let restoration = Restoration::new(node, configuration, state, generation, random);
-    let no_room = || io::Error::other("its revision is too high for another generation");
+    let restoration = Restoration::new(node, configuration, state, leases, random);
+    let no_room = || io::Error::other("its revision is too high to count on");
     let restoration = restoration.ok_or_else(no_room).map_err(system("restore this backup"))?;
+    let origin = restoration.state().origin();
     let genesis = restoration.identity().expect("it has not ended").genesis;
     let directory = Directory::make(data, node, genesis).map_err(ServerError::Directory)?;
     directory.begin_format().map_err(ServerError::Directory)?;
     let files = Files::new(data, Persistence::Dsync).map_err(system("open the data directory"))?;
-    perform(&directory, Some(&files), restoration)
+    perform(&directory, Some(&files), restoration).map(|()| origin)
+}
+
+/// A warning if a restored cluster could not take its first revision from the clock of this machine.
+pub fn clock_warning(origin: Origin) -> Option<String> {
+    let (Origin::Waiting { highest }, now) = (origin, unix_ns()) else { return None };
+    clock_number(highest, now).is_none().then(|| {
+        format!(
+            "the clock of this machine shows {}, which is wrong, or behind the revisions of the backup. They still \
+             continue above it, but may repeat those of another restore. Check the clock before the cluster starts",
+            ios_gateway::backup::utc(now)
+        )
+    })
 }
 
 /// Seals the directory of a stopped member, so that the member never starts with it again.

@@ -37,8 +37,7 @@ pub struct Restore {
     pub file: PathBuf,
     #[command(flatten)]
     pub member: MemberArguments,
-    /// How often this file has founded a cluster, this time included. Otherwise, revisions and fencing tokens of the
-    /// cluster before would be given out again
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = value_parser!(u32).range(1..=1_000_000))]
-    pub generation: u32,
+    /// Leave out the leases and their keys, so that all locks are free at once. All members need the same choice
+    #[arg(long)]
+    pub drop_leases: bool,
 }

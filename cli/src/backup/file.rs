@@ -3,7 +3,7 @@
 use crate::exit::{Exit, Failure};
 use ios_core::{
     configuration::{Configuration, ConfigurationDraft, ConfigurationHistory},
-    ids::{ClusterId, NodeId},
+    ids::{ClusterId, LeaseId, NodeId},
     journal::SnapshotSeal,
     message::DurableSnapshot,
     service::{
@@ -198,6 +198,25 @@ pub struct Backup {
     pub state: Machine<Application>,
     /// The configuration of the cluster that it comes from.
     pub configuration: ConfigurationDraft,
+}
+
+/// What the store in a backup holds. Leases that were over do not count, nor do their keys.
+#[derive(Default)]
+pub struct Contents {
+    pub keys: usize,
+    pub leases: usize,
+    /// Those of the keys that have a lease.
+    pub leased_keys: usize,
+}
+
+impl Contents {
+    pub fn of(state: &Machine<Application>) -> Self {
+        let Application::Store(store) = state.service() else { return Self::default() };
+        let leases: Vec<LeaseId> = store.leases().collect();
+        let leased_keys = store.iter().filter(|pair| leases.binary_search(&pair.marks.lease).is_ok()).count();
+        let keys = leased_keys + store.iter().filter(|pair| pair.marks.lease == LeaseId::NONE).count();
+        Self { keys, leases: leases.len(), leased_keys }
+    }
 }
 
 /// Reads a backup, and restores its state in memory for a cluster with this configuration.

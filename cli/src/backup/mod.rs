@@ -24,7 +24,7 @@ use ios_core::{
     ids::{ClusterId, Revision},
     message::Status,
     service::{
-        Access, Application,
+        Access,
         store::{Transaction, codec::encode_list},
     },
     time::Span,
@@ -192,19 +192,20 @@ fn copy_from(cluster: ClusterId, source: &Source, path: &Path, patience: Span) -
 fn inspect(global: &Global, path: &Path) -> Result<Exit, Failure> {
     let any = Configuration::new(ConfigurationDraft::default()).expect("the defaults are valid");
     let file::Backup { head, state, configuration } = file::read(path, &any)?;
-    let keys = if let Application::Store(store) = state.service() { store.len() } else { 0 };
+    let file::Contents { keys, leases, leased_keys } = file::Contents::of(&state);
     let members: Vec<String> = configuration.members.iter().map(ToString::to_string).collect();
     let Head { cluster, member, time, revision, index, bytes, .. } = &head;
     match global.output.unwrap_or(Format::Simple) {
         Format::Json => line(json!({
             "cluster": cluster.to_string(), "member": member.0, "time": time, "revision": revision.0,
-            "index": index.0, "keys": keys, "bytes": bytes,
+            "index": index.0, "keys": keys, "leases": leases, "leased_keys": leased_keys, "bytes": bytes,
             "members": configuration.members.iter().map(|member| member.0).collect::<Vec<_>>(),
         }))?,
         Format::Simple | Format::Table | Format::Wide => data(
             format!(
                 "cluster   {cluster}, members {}\ntaken     {time} from {member}\nrevision  {revision}\n\
-                 keys      {keys}, {bytes} bytes\nstate     whole and undamaged\n",
+                 keys      {keys}, {bytes} bytes\nleases    {leases}, with {leased_keys} keys\n\
+                 state     whole and undamaged\n",
                 members.join(" ")
             )
             .as_bytes(),

@@ -2,7 +2,7 @@
 
 use super::{
     arguments::Restore,
-    file::{self, Backup},
+    file::{self, Backup, Contents},
 };
 use crate::{
     arguments::Global,
@@ -13,8 +13,10 @@ use crate::{
     serve::{data, member_id, write_for_owner},
     shell_commands::ServeCommand,
 };
-use ios_core::backup::DISTANCE;
+use ios_core::backup::{Origin, RestoredLeases};
+use ios_gateway::backup::utc;
 use runtime::{
+    clock::unix_ns,
     directory::DirectoryError,
     server::{self, ServerError},
 };
@@ -29,9 +31,11 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, Failure> {
         let message = format!("the backup is of a cluster with application = \"{theirs}\", not \"{ours}\"");
         return Err(Failure::new(Exit::Usage, message));
     }
-    let restored =
-        write_for_owner(&data, || server::restore(&data, id, &config.configuration, state, arguments.generation));
-    restored.map_err(|error| match error {
+    let Contents { keys, leases, leased_keys } = Contents::of(&state);
+    let choice = if arguments.drop_leases { RestoredLeases::Drop } else { RestoredLeases::Keep };
+    let mut origin = Origin::Empty;
+    let write = || server::restore(&data, id, &config.configuration, state, choice).map(|restored| origin = restored);
+    write_for_owner(&data, write).map_err(|error| match error {
         ServerError::Directory(DirectoryError::Formatted(path)) => {
             let path = path.display();
             let message = format!(
@@ -44,8 +48,25 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, Failure> {
     })?;
     let (file, listen) = (global.config.as_deref(), Listen::default());
     let command = ServeCommand { id, config: file, data: &data, listen: &listen, log: None };
-    let revision = head.revision.0 + u64::from(arguments.generation) * DISTANCE;
-    notice(format_args!("restored {id} of a new cluster, which begins at revision {revision}"));
+    let kept = if arguments.drop_leases { keys - leased_keys } else { keys };
+    notice(format_args!("restored {id} of a new cluster with {kept} keys, as of revision {}", head.revision));
+    if leases > 0 {
+        let fate = match choice {
+            RestoredLeases::Keep => "stay under new ids, and their time starts again; --drop-leases leaves them out",
+            RestoredLeases::Drop => "are left out",
+        };
+        notice(format_args!("{leases} leases with {leased_keys} keys {fate}"));
+    }
+    let now = utc(unix_ns());
+    if let Some(warning) = server::clock_warning(origin) {
+        notice(format_args!("warning: {warning}"));
+    } else if now < head.time {
+        notice(format_args!(
+            "warning: the clock of this machine shows {now}, but the backup was taken at {}. The first revision comes \
+             from the time of day, so check the clock before the cluster starts",
+            head.time
+        ));
+    }
     if config.members.len() > 1 {
         notice("it begins when all its members have been restored from this file and started");
     }

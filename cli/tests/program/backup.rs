@@ -12,8 +12,6 @@ use std::{
 };
 
 const PAGE: &str = include_str!("../../../docs/backup.md");
-/// The revisions of a restored cluster continue this far above those of the backup.
-const DISTANCE: u64 = 1 << 32;
 
 fn text(path: &Path) -> &str {
     path.to_str().unwrap()
@@ -73,8 +71,6 @@ fn a_new_cluster_continues_above_everything_that_the_old_one_has_given_out() {
     old.leader();
     old.ios(&["put", "a", "1"]);
     old.ios(&["put", "a", "2"]);
-    let lease = old.ios(&["lease", "grant", "1000s"]);
-    old.ios(&["put", "leased", "1", "--lease", lease.trim()]);
     let before = token(&old);
     let file = back_up(&old, &[]);
     // The old cluster goes on.
@@ -85,19 +81,96 @@ fn a_new_cluster_continues_above_everything_that_the_old_one_has_given_out() {
     // The new one may have other members.
     let new = restored(5, &file, &[]);
     assert_eq!(new.ios(&["get", "a"]), "2\n");
-    assert_eq!(ios(&new, &["get", "leased"]).2, 3, "its lease has ended");
     let (_, errors, exit) = ios(&new, &["watch", "--from", &before.to_string()]);
     assert!(exit != 0 && errors.contains("compacted"), "{errors}");
     let first = token(&new);
-    assert!((DISTANCE..2 * DISTANCE).contains(&first) && first > last, "{first}");
+    assert!(first > last + (1 << 32) && first < 1 << 53, "{first}");
     let clusters = [&old, &new].map(|cluster| cluster.status(0).unwrap().cluster.unwrap());
     assert_ne!(clusters[0], clusters[1]);
-    drop(new);
+}
 
-    let again = restored(1, &file, &["--generation", "2"]);
-    assert!(token(&again) > 2 * DISTANCE);
-    let next = back_up(&again, &[]);
-    assert!(token(&restored(1, &next, &[])) > 3 * DISTANCE);
+fn grant(cluster: &Cluster) -> String {
+    cluster.ios(&["lease", "grant", "1000s"]).trim().to_owned()
+}
+
+#[test]
+fn tokens_and_lease_ids_rise_whichever_backup_is_restored_however_often() {
+    let old = Cluster::start(1, "");
+    old.leader();
+    let numbers = |cluster: &Cluster| [token(cluster), u64::from_str_radix(&grant(cluster), 16).unwrap()];
+    let save = |cluster: &Cluster, name: &str| {
+        numbers(cluster);
+        let file = old.root.path().join(name);
+        cluster.ios(&["backup", text(&file)]);
+        file
+    };
+    let (older, newer) = (save(&old, "older"), save(&old, "newer"));
+    let mut last = numbers(&old);
+    let mut check = |cluster: &Cluster| {
+        let next = numbers(cluster);
+        assert!((0..2).all(|kind| next[kind] > last[kind] && next[kind] < 1 << 53), "{next:?} after {last:?}");
+        last = numbers(cluster);
+    };
+    // The start counts, not the time at which the directory was prepared.
+    let mut standby = blank(1);
+    assert_eq!(restore(&standby, 0, &older, &[]).2, 0);
+    let drill = restored(1, &newer, &[]);
+    let of_drill = save(&drill, "drill");
+    check(&drill);
+    for file in [&older, &of_drill, &of_drill] {
+        check(&restored(1, file, &[]));
+    }
+    standby.start_member(0);
+    standby.leader();
+    check(&standby);
+
+    // A restart continues, and does not look at the clock again.
+    let revision = standby.status(0).unwrap().revision.0;
+    standby.kill(0);
+    standby.start_member(0);
+    standby.leader();
+    assert!((revision..revision + 10).contains(&token(&standby)));
+}
+
+#[test]
+fn a_backup_that_is_ahead_of_the_clock_is_restored_with_a_warning() {
+    let old = Cluster::start(1, "");
+    old.leader();
+    let export = old.root.path().join("export");
+    let ahead = 1_u64 << 52;
+    fs::write(&export, old.ios(&["export"]).replace("\"revision\":1", &format!("\"revision\":{ahead}"))).unwrap();
+    old.ios(&["import", text(&export)]);
+    let file = back_up(&old, &[]);
+    let mut new = blank(1);
+    let (_, errors, exit) = restore(&new, 0, &file, &[]);
+    assert!(exit == 0 && errors.contains("warning: the clock of this machine"), "{errors}");
+    new.start_member(0);
+    new.leader();
+    assert!((ahead + (1 << 32)..1 << 53).contains(&token(&new)));
+    eventually("the member warns too", || new.log(0).contains("the clock of this machine"));
+}
+
+#[test]
+fn keys_with_leases_are_restored_under_new_lease_ids_unless_they_are_dropped() {
+    let old = Cluster::start(1, "");
+    old.leader();
+    let lease = grant(&old);
+    old.ios(&["put", "plain", "1"]);
+    old.ios(&["put", "leased", "1", "--lease", &lease]);
+    let file = back_up(&old, &[]);
+    assert!(old.ios(&["backup", "inspect", text(&file)]).contains("leases    1, with 1 keys"));
+
+    let new = restored(1, &file, &[]);
+    assert_eq!(new.ios(&["get", "leased"]), "1\n");
+    assert_ne!(ios(&new, &["lease", "revoke", &lease]).2, 0, "the old id names no lease");
+    let line: serde_json::Value = serde_json::from_str(new.ios(&["export"]).lines().nth(1).unwrap()).unwrap();
+    assert_eq!((&line["key"], &line["ttl_ns"]), (&"leased".into(), &1_000_000_000_000_u64.into()));
+    new.ios(&["lease", "revoke", line["lease"].as_str().unwrap()]);
+    assert_eq!(new.ios(&["ls"]), "plain, 1\n");
+
+    assert_eq!(restored(1, &file, &["--drop-leases"]).ios(&["ls"]), "plain, 1\n");
+    let (_, errors, _) = restore(&blank(1), 0, &file, &["--drop-leases"]);
+    assert!(errors.contains("1 leases with 1 keys are left out"), "{errors}");
 }
 
 #[test]

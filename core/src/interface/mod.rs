@@ -58,6 +58,9 @@ pub enum Input {
     /// Bulk data moves on the link to a peer, and more is under way. The driver's [`Outbox`](crate::wire::Outbox) says
     /// when.
     Transferring { peer: NodeId },
+    /// The time of day, in nanoseconds since 1970. A driver sends it before the other inputs of each loop iteration,
+    /// as long as the node's [origin](crate::Node::origin) is waiting. No other node uses it.
+    TimeOfDay { unix_ns: u64 },
 }
 
 /// An action that the node asks its driver to perform.

@@ -191,7 +191,7 @@ pub struct Identity {
 impl Identity {
     /// Whether the disk was formatted for the first configuration with this hash.
     pub fn has_genesis(&self, hash: u64) -> bool {
-        self.genesis == hash || self.genesis == founding::genesis_hash(hash, self.nonce)
+        self.genesis == hash || founding::is_restored(self.genesis, hash, self.nonce)
     }
 }
 
@@ -258,7 +258,7 @@ pub fn format_to_join(
 ) -> Option<Vec<DiskAction>> {
     let is_plain = genesis == configuration.genesis_hash();
     let nonce = if is_plain { DiskNonce(random) } else { founding::join(*disks.first()?, random) };
-    let fits = is_plain || genesis == founding::genesis_hash(configuration.genesis_hash(), nonce);
+    let fits = is_plain || founding::is_restored(genesis, configuration.genesis_hash(), nonce);
     fits.then(|| blank(node, nonce, genesis, Some((cluster, disks))))
 }
 

@@ -20,6 +20,8 @@ mod snapshots;
 mod watches;
 
 use crate::{
+    backup::Origin,
+    batch::Batch,
     configuration::{Configuration, ConfigurationHistory, Stretch},
     histogram::Latencies,
     ids::{ConnectionId, Epoch, Index, NodeId, Revision, View},
@@ -119,6 +121,8 @@ pub struct Node<S> {
     phase: Phase,
     /// The latest time given. A driver's clock that goes back is ignored.
     now: Time,
+    /// The latest [`Input::TimeOfDay`].
+    unix_ns: u64,
     rng: ChaCha8Rng,
     journal: Journal,
     replica: Replica,
@@ -232,6 +236,7 @@ impl<S: Service> Node<S> {
             config,
             phase: Phase::Opening,
             now,
+            unix_ns: 0,
             rng,
             journal,
             replica,
@@ -280,6 +285,7 @@ impl<S: Service> Node<S> {
                 out.push(Output::Note(Note::Ignored(Ignored::NotRunning)))
             }
             Input::Link { peer, up } => self.link(out, peer, up),
+            Input::TimeOfDay { unix_ns } => self.unix_ns = unix_ns,
             Input::Client { connection, request } => {
                 let is_write = matches!(request, ClientRequest::Write { .. });
                 self.client(out, connection, request);
@@ -365,6 +371,11 @@ impl<S: Service> Node<S> {
     /// Everything up to here has been executed.
     pub fn applied(&self) -> Index {
         self.applied
+    }
+
+    /// Whether the state comes from a backup, and how its cluster has started.
+    pub fn origin(&self) -> Origin {
+        self.machine.origin()
     }
 
     /// The replicated service, for reading its state.
@@ -607,6 +618,9 @@ impl<S: Service> Node<S> {
             self.execute(out);
             if !self.replica.wants_opening() {
                 break;
+            }
+            if self.origin().is_waiting() {
+                return self.replica.want_start(Batch::start(self.unix_ns));
             }
             let log_time = self.machine.log_time();
             self.with_turn(out, |replica, turn| replica.open_window(turn, log_time));

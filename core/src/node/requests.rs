@@ -152,6 +152,8 @@ impl<S: Service> Node<S> {
             }
             // Without a state even a stale read has no answer.
             Work::Read { .. } if self.replica.has_lost_state() => Some(Refusal::NotReady),
+            // A restored state has the revision and the lease ids of the old cluster until its start.
+            Work::Read { .. } if self.origin().is_waiting() => Some(Refusal::NotReady),
             Work::Command(Command::Request { payload, .. }) => self.machine.check(Access::Write, payload).err(),
             Work::Command(_) => None,
             Work::Read { payload, .. } => self.machine.check(Access::Read, payload).err(),
@@ -197,7 +199,7 @@ impl<S: Service> Node<S> {
 
     /// A member without a leader accepts only stale watches, because it may be cut off from the others.
     fn may_watch(&self, watch: &[u8]) -> Result<(), Refusal> {
-        if !self.speaks() || self.replica.has_lost_state() {
+        if !self.speaks() || self.replica.has_lost_state() || self.origin().is_waiting() {
             return Err(Refusal::NotReady);
         }
         let is_served = self.replica.leader().is_some() || self.machine.service().is_stale_watch(watch);

@@ -69,6 +69,8 @@ pub(super) struct Leader {
     pub(super) fill_until: Index,
     /// Set while this leader's disk stalls and the others cannot commit without it: it takes no commands.
     pub(super) stalls: bool,
+    /// The start of a restored cluster, to be proposed before the window opens.
+    pub(super) start: Option<Batch>,
     /// A change of the configuration, to be proposed next.
     pub(super) change: Option<Batch>,
     /// The member that takes over the leadership. While it is set, nothing new is proposed.
@@ -114,6 +116,7 @@ impl Leader {
             lease: Tenure::default(),
             fill_until: Index::ZERO,
             stalls: false,
+            start: None,
             change: None,
             successor: None,
             stamped: (Time::ZERO, now),

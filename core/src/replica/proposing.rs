@@ -33,6 +33,8 @@ use alloc::collections::vec_deque;
 /// The next proposal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Next {
+    /// The start of a restored cluster.
+    Start,
     /// A no-op above the recovered range, for index exclusivity.
     Gap,
     /// A change of the configuration.
@@ -93,7 +95,9 @@ impl Replica {
         let next = leader.window.next();
         let fills = || leader.fill_until >= next || self.boundary().is_some();
         let tick_due = || fills() || leader.tick_at(next_expiry).is_some_and(|tick| now >= tick);
-        if !leader.opened || !self.has_room() {
+        if !leader.opened {
+            (leader.start.is_some() && self.has_room()).then_some(Next::Start)
+        } else if !self.has_room() {
             None
         } else if leader.gap_until >= next {
             Some(Next::Gap)
@@ -127,6 +131,10 @@ impl Replica {
         self.requests.backlog.expire_first(turn);
         while let Some(next) = self.next_proposal(turn.now, next_expiry) {
             match next {
+                Next::Start => {
+                    let start = self.role.leader_mut().start.take().expect("just seen");
+                    self.propose(turn, start, false, None);
+                }
                 Next::Gap => self.propose(turn, Batch::noop(), false, None),
                 Next::Change => {
                     let change = self.role.leader_mut().change.take().expect("just seen");
@@ -167,9 +175,18 @@ impl Replica {
 
     // ---- Opening the window.
 
-    /// Whether the recovered range is committed, so that the window can open once it is applied.
+    /// Proposes the start of a restored cluster in place of opening the window, which then waits for it.
+    pub fn want_start(&mut self, start: Batch) {
+        self.role.leader_mut().start = Some(start);
+    }
+
+    /// Whether the recovered range is committed, and a start after it, so that the window can open once they are
+    /// applied.
     pub fn wants_opening(&self) -> bool {
-        let recovered = |leader: &Leader| !leader.opened && self.log.commit_index() >= leader.recovered;
+        let recovered = |leader: &Leader| {
+            let last = leader.recovered.max(leader.window.last());
+            !leader.opened && leader.start.is_none() && self.log.commit_index() >= last
+        };
         matches!(&self.role, Role::Leader(leader) if recovered(leader)) && !self.has_lost_state()
     }
 

@@ -5,7 +5,7 @@ use super::{
     dummy::{self, Dummy},
     store::{self, Store},
 };
-use crate::{configuration::Configuration, ids::Revision, time::Time};
+use crate::{backup::RestoredLeases, configuration::Configuration, ids::Revision, time::Time};
 use alloc::{
     string::{String, ToString},
     vec,
@@ -305,9 +305,16 @@ impl Service for Application {
         }
     }
 
-    fn refound(&mut self, distance: u64) {
+    fn prepare_restore(&mut self, leases: RestoredLeases) -> u64 {
+        match self {
+            Application::Store(store) => store.prepare_restore(leases),
+            Application::Dummy(dummy) => dummy.prepare_restore(leases),
+        }
+    }
+
+    fn start_restored(&mut self, first: u64) {
         if let Application::Store(store) = self {
-            store.refound(distance);
+            store.start_restored(first);
         }
     }
 }

@@ -24,6 +24,7 @@ pub use capture::Captured;
 pub use session::{Answer, Machine};
 
 use crate::{
+    backup::RestoredLeases,
     configuration::Configuration,
     ids::{Index, Revision},
     message::Refusal,
@@ -239,7 +240,11 @@ pub trait Service {
     /// Returns false if the part is invalid: it comes from a disk or a peer and may contain anything.
     fn restore(&mut self, part: &[u8]) -> bool;
 
-    /// Another cluster begins with this state. All clients have gone, so everything that belongs to one ends, such as
-    /// leases. The revision grows by `distance`, and no earlier one can be read or watched.
-    fn refound(&mut self, _distance: u64) {}
+    /// Prepares the state of a backup for a new cluster. Returns the highest revision or id in it.
+    fn prepare_restore(&mut self, _leases: RestoredLeases) -> u64 {
+        self.revision().0
+    }
+
+    /// The new cluster starts. Revisions and ids continue at `first`, and no earlier revision can be read or watched.
+    fn start_restored(&mut self, _first: u64) {}
 }

@@ -2,7 +2,7 @@
 
 use crate::{cluster::Cluster, disk::Disk};
 use ios_core::{
-    backup::Restoration,
+    backup::{Restoration, RestoredLeases},
     configuration::ConfigurationHistory,
     ids::{NodeId, OpId},
     journal::SnapshotSeal,
@@ -60,7 +60,7 @@ pub fn back_up(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
 }
 
 /// Formats a directory with the state of the backup.
-pub fn restore(cluster: &mut Cluster, id: NodeId, generation: u32) -> Result<(), String> {
+pub fn restore(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
     if cluster.is_up(id) {
         return Err(format!("{id} is up"));
     }
@@ -71,10 +71,10 @@ pub fn restore(cluster: &mut Cluster, id: NodeId, generation: u32) -> Result<(),
     restorer.take(stream).map_err(|_| "the backup is damaged")?;
     let (state, _) =
         restorer.finish(snapshot.seal.index, snapshot.seal.state_hash).map_err(|_| "the backup is not whole")?;
-    let random = u64::from(id.0) + 1000 * u64::from(generation);
-    let restoration = Restoration::new(id, &cluster.configuration, state, generation, random);
+    let random = u64::from(id.0) + 1000;
+    let restoration = Restoration::new(id, &cluster.configuration, state, RestoredLeases::Keep, random);
     let mut disk = Disk::default();
-    for action in restoration.ok_or("no room for another generation")? {
+    for action in restoration.ok_or("the revision is too high")? {
         disk.ask(OpId(0), action);
         disk.complete();
     }

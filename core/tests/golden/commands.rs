@@ -46,7 +46,8 @@
 //! replace n1                                     the same, to join the running cluster; n1 may be a new id
 //! copy n1 | put-back n1                          copies the directory | replaces it by the copy
 //! backup n0                                      the client copies the state of n0
-//! restore n1 [generation]                        the directory is emptied and formatted with that state
+//! restore n1                                     the directory is emptied and formatted with that state
+//! time-of-day n1 1800000000                      the clock of n1 shows so many seconds since 1970
 //! seal n1                                        n1 is down, and its disk is sealed
 //! recover n1 n2 [lost=n0]                        rebuilds the state from these disks, for `restore`
 //! forge n2>n1 Kind ...                           a message that n2 never sent
@@ -156,8 +157,7 @@ fn machine(cluster: &mut Cluster, name: &str, words: &[&str]) -> Result<(), Stri
     let id = || parse_node(word(1)?);
     match name {
         "disk" => {
-            let manual = word(2)? == "manual";
-            let id = id()?;
+            let (id, manual) = (id()?, word(2)? == "manual");
             cluster.members.get_mut(&id).ok_or("no such member")?.disk.manual = manual;
             cluster.finish_turn(id);
             Ok(())
@@ -213,7 +213,11 @@ fn machine(cluster: &mut Cluster, name: &str, words: &[&str]) -> Result<(), Stri
             Ok(())
         }
         "backup" => backup::back_up(cluster, id()?),
-        "restore" => backup::restore(cluster, id()?, words.get(2).map_or(Ok(1), |word| number(word))? as u32),
+        "restore" => backup::restore(cluster, id()?),
+        "time-of-day" => {
+            cluster.step(id()?, Input::TimeOfDay { unix_ns: number(word(2)?)? * 1_000_000_000 });
+            Ok(())
+        }
         "seal" => recover::seal(cluster, id()?),
         "recover" => recover::recover(cluster, &words[1..]),
         "put-back" | "wipe" | "replace" => replace(cluster, name, id()?),

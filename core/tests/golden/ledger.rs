@@ -51,7 +51,7 @@ impl Ledger {
             return;
         }
         let mut name = match (batch.is_noop(), batch.is_empty()) {
-            _ if batch.is_change() => batch.to_string(),
+            _ if batch.is_change() || batch.starts_at().is_some() => batch.to_string(),
             (true, _) => "noop".to_string(),
             (false, true) => "tick".to_string(),
             (false, false) => {

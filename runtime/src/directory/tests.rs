@@ -3,7 +3,7 @@
 use super::{formatting::UNFINISHED, *};
 use crate::server;
 use ios_core::{
-    backup::DISTANCE,
+    backup::{DISTANCE, RestoredLeases},
     configuration::{Configuration, ConfigurationDraft},
     ids::DiskNonce,
     interface::DiskAction,
@@ -239,7 +239,7 @@ fn a_backup_is_restored_after_an_interruption_and_never_over_data() {
     let root = tempfile::tempdir().unwrap();
     let restore = || {
         let state = Machine::new(Store::default(), configuration().session_ttl());
-        server::restore(root.path(), N0, &configuration(), state, 1)
+        server::restore(root.path(), N0, &configuration(), state, RestoredLeases::Keep)
     };
     let begun = make(root.path()).unwrap();
     begun.begin_format().unwrap();

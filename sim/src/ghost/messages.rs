@@ -312,7 +312,7 @@ impl Ghost {
                 }
                 self.answers(node, index)
             }
-            ClientResponse::Registered { session, .. } => self.answers(node, session.index),
+            ClientResponse::Registered { session, .. } => self.answers(node, self.stamps.registered(*session)),
             _ => Ok(()),
         }
     }

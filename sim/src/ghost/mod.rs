@@ -135,6 +135,13 @@ impl Ghost {
         self.executed = base;
     }
 
+    /// A member has executed the start of a restored cluster. Returns whether it is the first one.
+    pub fn start(&mut self, index: Index, first: u64) -> bool {
+        let is_first = self.stamps.start.is_none();
+        self.stamps.start.get_or_insert((index, first));
+        is_first
+    }
+
     /// A node's clock jumps forward, which may advance log time.
     pub fn jumped(&mut self, by: Span) {
         self.jumped = self.jumped + by;

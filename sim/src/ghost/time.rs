@@ -30,6 +30,8 @@ pub(super) struct Stamps {
     signs: BTreeMap<SessionId, Index>,
     /// Sessions that expired in the batch that a member is currently executing.
     expired: Vec<(NodeId, SessionId)>,
+    /// The index at which a restored cluster has started, and the number that session ids have for it.
+    pub(super) start: Option<(Index, u64)>,
 }
 
 /// The real time at which a batch was proposed, and log time after its execution.
@@ -46,6 +48,11 @@ impl Moment {
 }
 
 impl Stamps {
+    /// The index at which a session was registered.
+    pub(super) fn registered(&self, session: SessionId) -> Index {
+        self.start.map_or(session.index, |(index, first)| index.plus(session.index.0.wrapping_sub(first)))
+    }
+
     /// A request of `session` takes effect for the first time anywhere.
     pub(super) fn sign_of_life(&mut self, session: SessionId, index: Index) {
         let last = self.signs.entry(session).or_insert(index);
@@ -148,7 +155,7 @@ impl Ghost {
         let expired = self.stamps.expired.iter().filter(|(on, _)| *on == node).map(|(_, session)| *session);
         for session in expired {
             self.checks.count(Oracle::LogTime);
-            let last = self.stamps.signs.get(&session).copied().unwrap_or(session.index);
+            let last = self.stamps.signs.get(&session).copied().unwrap_or(self.stamps.registered(session));
             let Some(outcome) = self.log.outcome(last) else { continue };
             let proposed = self.log.proposed_at(last, outcome.digest).unwrap_or(Time::ZERO);
             let (silent, real) = (here.log.since(outcome.log_time), here.real.since(proposed));

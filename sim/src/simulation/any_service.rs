@@ -1,6 +1,7 @@
 //! Any replicated service as one type, so that the simulator needs no type parameter.
 
 use ios_core::{
+    backup::RestoredLeases,
     configuration::Configuration,
     ids::Revision,
     service::{Access, Applied, Captured, EventCursor, KeyRange, Objection, Service, store::Store},
@@ -152,5 +153,13 @@ impl Service for AnyService {
 
     fn restore(&mut self, part: &[u8]) -> bool {
         delegate!(self, service => service.restore(part))
+    }
+
+    fn prepare_restore(&mut self, leases: RestoredLeases) -> u64 {
+        delegate!(self, service => service.prepare_restore(leases))
+    }
+
+    fn start_restored(&mut self, first: u64) {
+        delegate!(self, service => service.start_restored(first));
     }
 }

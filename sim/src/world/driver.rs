@@ -208,13 +208,21 @@ impl World {
     pub(super) fn feed(&mut self, id: NodeId, input: Input, taken: Option<ProtocolEvent>) {
         let now = self.now();
         let mut outputs = mem::take(&mut self.outputs);
+        let time_of_day = self.scenario.cluster.restored.then(|| self.time_of_day(id));
         let process = &mut self.processes[usize::from(id.0)];
         let Some(node) = &mut process.node else { return self.outputs = outputs };
         let life = process.life;
         let local = process.clock.read(now);
+        if let Some(time_of_day) = time_of_day.filter(|_| node.origin().is_waiting()) {
+            node.step(local, time_of_day, &mut outputs);
+        }
         node.step(local, input, &mut outputs);
+        let origin = node.origin();
         self.fold(outputs.len() as u64);
-        self.record_changes(id);
+        self.see_start(origin);
+        if !origin.is_waiting() {
+            self.record_changes(id);
+        }
         let mut goes_on = taken.is_none_or(|event| self.trigger(&event, false));
         let mut left = outputs.len();
         for output in outputs.drain(..) {

@@ -3,10 +3,10 @@
 use super::World;
 use crate::{choice::Stream, outcome::Counter, simulation::AnyService};
 use ios_core::{
-    backup::{DISTANCE, Restoration},
+    backup::{DISTANCE, Origin, Restoration, RestoredLeases},
     configuration::Configuration,
-    ids::{DiskNonce, NodeId},
-    interface::DiskAction,
+    ids::{DiskNonce, NodeId, Revision},
+    interface::{DiskAction, Input},
     journal,
     service::{Machine, Service},
 };
@@ -33,13 +33,29 @@ impl World {
     }
 
     /// The state of the backup that the cluster begins with: that of an empty service. Tells the checks at which index
-    /// and revision the cluster continues.
+    /// the cluster continues.
     fn backup(&mut self, configuration: &Configuration) -> Machine<AnyService> {
         let state = self.blank(configuration);
-        let begun = state.clone().refound(DISTANCE);
+        let begun = state.clone().prepare_restore(RestoredLeases::Keep);
         self.ghost().begin(begun.applied(), begun.log_time(), begun.state_hash());
-        self.past.begin(begun.revision());
         state
+    }
+
+    /// The time of day on the machine of a member. The clocks are up to weeks apart, and change with each
+    /// restart. All show a whole number of distances, which histories leave out.
+    pub(super) fn time_of_day(&self, id: NodeId) -> Input {
+        let words = [u64::from(id.0), 2, u64::from(self.processes[usize::from(id.0)].life)];
+        let distances = self.choose.between(418_000, 419_000, Stream::DiskNonce, &words);
+        Input::TimeOfDay { unix_ns: (distances * DISTANCE + 1) * 1000 }
+    }
+
+    /// Tells the checks where revisions and session ids continue, when the first member has executed the start.
+    pub(super) fn see_start(&mut self, origin: Origin) {
+        if let Origin::Started { index, first } = origin
+            && self.ghost().start(index, first)
+        {
+            self.past.begin(Revision(first));
+        }
     }
 
     /// The state of a new cluster.
@@ -58,8 +74,8 @@ impl World {
         let word = |half| self.choose.u64(Stream::DiskNonce, &[u64::from(id.0), half]);
         match state {
             Some(state) => {
-                let restoration = Restoration::new(id, configuration, state.clone(), 1, word(1));
-                restoration.expect("an empty state has room for many generations").collect()
+                let restoration = Restoration::new(id, configuration, state.clone(), RestoredLeases::Keep, word(1));
+                restoration.expect("an empty state has room to count on").collect()
             }
             None => {
                 let nonce = DiskNonce(u128::from(word(0)) << 64 | u128::from(word(1)));

@@ -165,7 +165,9 @@ impl World {
                 encode(&[Operation::Grant { lease, ttl: Span::millis(draw(100, 1000, 4)) }])
             }
             _ => {
-                let at = Revision(draw(latest.0.saturating_sub(100).max(2), latest.0, 5));
+                // A restored cluster has no revision before its first change either.
+                let back = (checker::history::store::changes(latest) - 1).min(100);
+                let at = Revision(draw(latest.0 - back, latest.0, 5));
                 client.teller.at = Some(at);
                 let mut end = Vec::new();
                 encode(&[Operation::Range(Range { at, ..Range::new(Keys::with_prefix(ACCOUNTS, b"", &mut end)) })])

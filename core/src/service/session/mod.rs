@@ -44,6 +44,7 @@ pub use table::{KEPT_BYTES_MAX, SESSIONS_MAX};
 
 use super::{ANTICIPATED_MAX, Access, Applied, Service, capture::Captured, hash_words, word_bytes};
 use crate::{
+    backup::{DISTANCE, Origin, RestoredLeases},
     batch::{Batch, Command},
     configuration::{Configuration, ConfigurationHistory},
     ids::{Index, Revision, Sequence, SessionId},
@@ -115,6 +116,7 @@ pub struct Machine<S> {
     applied: Index,
     log_time: Time,
     counting: Counting,
+    origin: Origin,
     /// Progress of the current snapshot.
     capture: Stage,
 }
@@ -124,6 +126,8 @@ pub struct Machine<S> {
 enum Stage {
     /// There is no snapshot in progress.
     Idle,
+    /// The next part is this origin.
+    Origin(Origin),
     /// The next part is a session.
     Sessions,
     /// The next part is a reply of this session, after the given sequence number.
@@ -138,6 +142,7 @@ enum Tag {
     Session = 1,
     Reply = 2,
     Service = 3,
+    Origin = 4,
 }
 
 impl<S: Service> Machine<S> {
@@ -149,6 +154,7 @@ impl<S: Service> Machine<S> {
             applied: Index::ZERO,
             log_time: Time::ZERO,
             counting: Counting::ZERO,
+            origin: Origin::Empty,
             capture: Stage::Idle,
         }
     }
@@ -177,6 +183,13 @@ impl<S: Service> Machine<S> {
             self.applied
         );
         self.applied = index;
+        if let Origin::Waiting { highest } = self.origin
+            && let Some(unix_ns) = batch.starts_at()
+        {
+            let first = crate::backup::first_number(highest, unix_ns);
+            self.origin = Origin::Started { index, first };
+            self.service.start_restored(first);
+        }
         let Some(stamp) = batch.stamp() else { return };
         if self.counting.counts(index, &stamp) {
             self.log_time = self.log_time.max(stamp.time);
@@ -193,7 +206,7 @@ impl<S: Service> Machine<S> {
                 next.for_each(drop);
             }
             let answer = match command {
-                Command::Register => self.register(SessionId { index, position }),
+                Command::Register => self.register(SessionId { index: self.origin.session_index(index), position }),
                 Command::Request { session, sequence, acked, payload } => {
                     let request = Request { index, position, session, sequence, acked, payload };
                     self.request(&request, &mut replies, out)
@@ -274,6 +287,11 @@ impl<S: Service> Machine<S> {
         self.counting
     }
 
+    /// Whether the state comes from a backup, and how its cluster has started.
+    pub fn origin(&self) -> Origin {
+        self.origin
+    }
+
     /// The service's revision.
     pub fn revision(&self) -> Revision {
         self.service.revision()
@@ -283,7 +301,7 @@ impl<S: Service> Machine<S> {
     /// size of the state.
     pub fn state_hash(&self) -> u64 {
         let state = combine(self.service.fingerprint(), self.sessions.fingerprint(), self.log_time, self.revision());
-        self.counting.hash_with(state)
+        self.origin.hash_with(self.counting.hash_with(state))
     }
 
     /// Number of open sessions.
@@ -309,12 +327,21 @@ impl<S: Service> Machine<S> {
         self.sessions.snapshot_begin();
         self.service.snapshot_begin();
         self.capture = Stage::Sessions;
+        if self.origin != Origin::Empty {
+            self.capture = Stage::Origin(self.origin);
+        }
     }
 
     /// Appends the next part of the snapshot, like [`Service::snapshot_next`].
     pub fn snapshot_next(&mut self, part: &mut Vec<u8>) -> Captured {
         match core::mem::replace(&mut self.capture, Stage::Idle) {
             Stage::Idle => Captured::End,
+            Stage::Origin(origin) => {
+                part.push(Tag::Origin as u8);
+                push_words(part, origin.words());
+                self.capture = Stage::Sessions;
+                Captured::Taken
+            }
             Stage::Sessions => {
                 let mut taken = None;
                 let captured = self.sessions.snapshot_next(&mut taken);
@@ -365,13 +392,17 @@ impl<S: Service> Machine<S> {
         Self { applied, log_time, counting, ..Self::new(self.service.blank(), self.sessions.ttl()) }
     }
 
-    /// The state with which another cluster begins, `distance` indexes and revisions later. All sessions have ended.
-    pub fn refound(mut self, distance: u64) -> Self {
+    /// The state with which a new cluster waits for its start. All sessions have ended.
+    pub fn prepare_restore(mut self, leases: RestoredLeases) -> Self {
         self.snapshot_end();
-        self.service.refound(distance);
+        let sessions = match self.origin {
+            Origin::Waiting { highest } => highest,
+            origin => origin.session_index(self.applied).0,
+        };
+        let origin = Origin::Waiting { highest: self.service.prepare_restore(leases).max(sessions) };
         // Views start again, so no earlier one may decide which stamps count.
-        let (applied, log_time, counting) = (Index(self.applied.0 + distance), self.log_time, Counting::ZERO);
-        Self { applied, log_time, counting, ..Self::new(self.service, self.sessions.ttl()) }
+        let (applied, log_time, counting) = (Index(self.applied.0 + DISTANCE), self.log_time, Counting::ZERO);
+        Self { applied, log_time, counting, origin, ..Self::new(self.service, self.sessions.ttl()) }
     }
 
     /// Restores one part of a snapshot; parts must come in order. Returns false if the part is invalid.
@@ -382,13 +413,18 @@ impl<S: Service> Machine<S> {
                 Some(([index, position, active, mark], [])) => u32::try_from(position).is_ok_and(|position| {
                     let id = SessionId { index: Index(index), position };
                     // A client may acknowledge any number, so any mark is valid.
-                    id.index <= self.applied && self.sessions.restore(id, Time(active), Sequence(mark))
+                    id.index <= self.origin.session_index(self.applied)
+                        && self.sessions.restore(id, Time(active), Sequence(mark))
                 }),
                 _ => false,
             },
             tag if tag == Tag::Reply as u8 => words(rest).is_some_and(|([sequence, revision], reply)| {
                 self.sessions.restore_reply(Sequence(sequence), Revision(revision), reply)
             }),
+            tag if tag == Tag::Origin as u8 => match words(rest) {
+                Some((words, [])) => Origin::from_words(words, self.applied).map(|it| self.origin = it).is_some(),
+                _ => false,
+            },
             tag if tag == Tag::Service as u8 => self.service.restore(rest),
             _ => false,
         }
@@ -397,7 +433,7 @@ impl<S: Service> Machine<S> {
     #[cfg(test)]
     fn state_hash_from_scratch(&self, fingerprint: u64) -> u64 {
         let sessions = self.sessions.fingerprint_from_scratch();
-        self.counting.hash_with(combine(fingerprint, sessions, self.log_time, self.revision()))
+        self.origin.hash_with(self.counting.hash_with(combine(fingerprint, sessions, self.log_time, self.revision())))
     }
 }
 

@@ -265,9 +265,12 @@ impl Store {
         Ok(())
     }
 
-    /// A new lease id, made of the position of its grant in the log. Only a client that chooses ids itself can have
-    /// used it.
-    fn new_lease(&self, at: &Applied) -> LeaseId {
+    /// A new lease id, made of the position of its grant in the log, or counted in a restored cluster. Only a client
+    /// that chooses ids itself can have used it.
+    fn new_lease(&mut self, at: &Applied) -> LeaseId {
+        if self.leases.counter > 0 {
+            return self.leases.next_counted();
+        }
         let first = at.index.0 << 16 | u64::from(at.position & 0xffff);
         // More than 65536 grants in one batch share their numbers with those of the next index.
         (first..).map(LeaseId).find(|lease| !self.leases.exists(*lease)).expect("there are fewer leases than numbers")
@@ -287,7 +290,7 @@ impl Store {
     }
 
     /// Removes a lease and deletes its keys. Returns their number.
-    pub(super) fn end_lease(&mut self, lease: LeaseId, revision: Revision) -> usize {
+    fn end_lease(&mut self, lease: LeaseId, revision: Revision) -> usize {
         let keys = self.leases.end(lease).unwrap_or_default();
         let count = keys.len();
         for key in keys {

@@ -51,6 +51,8 @@ pub(super) struct Leases {
     leases: BTreeMap<LeaseId, Lease>,
     ends: BTreeSet<(Time, LeaseId)>,
     fingerprint: u64,
+    /// The next id in a restored cluster. In others it is 0, and ids are made of positions in the log.
+    pub counter: u64,
     capture: Option<Capture<LeaseId, Term>>,
 }
 
@@ -62,7 +64,15 @@ impl Term {
 
 impl Leases {
     pub fn fingerprint(&self) -> u64 {
-        self.fingerprint
+        self.fingerprint.wrapping_add(self.counter)
+    }
+
+    /// Takes the next id from the counter, and skips those that clients have chosen.
+    pub fn next_counted(&mut self) -> LeaseId {
+        let lease = (self.counter..).map(LeaseId).find(|lease| !self.exists(*lease));
+        let lease = lease.expect("there are fewer leases than numbers");
+        self.counter = lease.0 + 1;
+        lease
     }
 
     /// The log time at which the next lease ends.

@@ -22,6 +22,7 @@ mod history;
 mod key;
 mod leases;
 mod read;
+mod restore;
 mod snapshot;
 mod transaction;
 pub mod watch;
@@ -34,6 +35,7 @@ pub use watch::{Event, Watch};
 
 use super::{Access, Applied, Captured, EventCursor, KeyRange, Objection, Service, capture::Capture, hash_words};
 use crate::{
+    backup::RestoredLeases,
     configuration::{Configuration, HISTORY_BYTES},
     ids::{LeaseId, Revision},
     time::Time,
@@ -346,13 +348,12 @@ impl Service for Store {
         self.restore_part(part).is_some()
     }
 
-    fn refound(&mut self, distance: u64) {
-        let leases: Vec<LeaseId> = self.leases.from(LeaseId::NONE, Time::ZERO).collect();
-        for lease in leases {
-            self.end_lease(lease, self.revision);
-        }
-        self.revision = Revision(self.revision.0 + distance);
-        self.history = History::new(self.history.end(), self.revision);
+    fn prepare_restore(&mut self, leases: RestoredLeases) -> u64 {
+        self.forget_old_cluster(leases)
+    }
+
+    fn start_restored(&mut self, first: u64) {
+        self.continue_at(first);
     }
 }
 

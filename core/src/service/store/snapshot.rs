@@ -1,7 +1,7 @@
 //! Snapshots of the store, part by part.
 //!
 //! ```text
-//! head    00  revision  log time  compacted revision  position of the first change
+//! head    00  revision  log time  compacted revision  position of the first change  [next lease id, if restored]
 //! lease   01  id  ttl  end                                                                  in the order of ids
 //! entry   02  created  modified  version  lease  change  key  value                         in the order of keys
 //! change  03  revision  deletes u8  key  had u8  [created modified version lease change  value]   in their order
@@ -50,6 +50,9 @@ impl Store {
         let mut head = Vec::from([HEAD]);
         let (first, end) = (self.history.first(), self.history.end());
         push_words(&mut head, [self.revision.0, self.log_time.0, self.history.compacted().0, first.0]);
+        if self.leases.counter > 0 {
+            push_words(&mut head, [self.leases.counter]);
+        }
         let entries = Capture::begin();
         self.taking = Some(Taking { head: Some(head), entries, changes: first..end, stage: Stage::Leases });
     }
@@ -109,6 +112,9 @@ impl Store {
                 let (compacted, first) = (Revision(count(&mut part)?), Position(count(&mut part)?));
                 (self.revision, self.log_time) = (revision, log_time);
                 self.history = History::new(first, compacted);
+                if !part.is_empty() {
+                    self.leases.counter = count(&mut part).filter(|counter| *counter > 0)?;
+                }
                 part.is_empty().then_some(())
             }
             LEASE => {

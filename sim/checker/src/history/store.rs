@@ -46,8 +46,8 @@ pub fn encode_request(verbs: &[Verb]) -> Result<Bytes, BadRequest> {
     Ok(Bytes::from(request))
 }
 
-/// The number of changes up to a revision. A cluster that was restored from a backup begins a whole number of distances
-/// later.
+/// The number of changes up to a revision. A simulated cluster that was restored from a backup begins a whole number of
+/// distances later.
 pub fn changes(revision: Revision) -> u64 {
     revision.0.saturating_sub(1) % DISTANCE
 }
