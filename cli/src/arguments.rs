@@ -252,6 +252,7 @@ pub enum Command {
     /// never taken for a backup.
     #[command(before_help = "Examples:\n  ios backup ios.backup\n  \
                              ios backup --every 1h --keep 24 /backups/ios.backup\n  \
+                             ios backup - | gzip > ios.backup.gz\n  \
                              ios backup inspect ios.backup")]
     Backup(Backup),
     /// Format a data directory for one member of a new cluster with the state of a backup

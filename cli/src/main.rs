@@ -11,6 +11,7 @@ mod serve;
 mod member_process;
 mod shell_commands;
 mod temp_dir;
+mod temporary;
 mod dev;
 mod chaos;
 mod repl;

@@ -19,6 +19,10 @@
 //! - *Nothing of the old cluster's clients is left.* Their sessions have ended, and their leases have new ids. Watches
 //!   and reads of old revisions are refused as compacted, because nobody knows what happened between.
 
+mod filter;
+
+pub use filter::Filter;
+
 use crate::{
     configuration::{Configuration, ConfigurationHistory},
     ids::{Index, NodeId},

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 #[derive(Args, Clone, Debug)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub struct Backup {
-    /// The file to write. A backup of that name is replaced once the new one is complete
+    /// The file to write, a pipe, or - for standard output. An old backup is replaced once the new one is complete
     #[arg(required = true)]
     pub file: Option<PathBuf>,
     /// Take what one member has, even if the cluster has no quorum. The last writes may be missing
@@ -28,12 +28,15 @@ pub struct Backup {
 pub enum BackupCommand {
     /// Check every byte of a backup, and show what it holds
     #[command(before_help = "Example:\n  ios backup inspect ios.backup")]
-    Inspect { file: PathBuf },
+    Inspect {
+        /// The backup, or - for standard input
+        file: PathBuf,
+    },
 }
 
 #[derive(Args, Clone, Debug)]
 pub struct Restore {
-    /// The backup, of `ios backup` or `etcdctl snapshot save`. All members need the same
+    /// The backup, of `ios backup` or `etcdctl snapshot save`, or - for standard input. All members need the same
     pub file: PathBuf,
     #[command(flatten)]
     pub member: MemberArguments,

@@ -1,144 +1,59 @@
-//! Backups on disk: written under another name until they are complete, and read with a check of every byte.
+//! Backups on disk: their series, and reading with a check of every byte.
 
+use super::target::{Target, Writer, directory_of};
 use crate::exit::{Exit, Failure};
 use ios_core::{
     configuration::{Configuration, ConfigurationDraft, ConfigurationHistory},
     ids::{ClusterId, LeaseId, NodeId},
-    journal::SnapshotSeal,
-    message::DurableSnapshot,
     service::{
         Application, Machine, Service,
         snapshot::{Restorer, Snapshotter},
     },
 };
 use ios_gateway::{
-    backup::{Checksum, HEAD_MAX, Head},
+    backup::{Checksum, Encoder, HEAD_MAX, Head},
     export,
 };
 use runtime::clock::unix_ns;
 use std::{
     fs::{self, File},
-    io::{self, BufRead, BufReader, ErrorKind, Read, Write},
-    os::unix::fs::OpenOptionsExt,
+    io::{self, BufRead, BufReader, ErrorKind, IsTerminal, Read},
     path::{Path, PathBuf},
 };
 
 /// Bytes that are read at once.
 const PIECE: usize = 1 << 18;
-/// Bytes that are written between two syncs. One sync of the whole file would hold up those of a member on this disk.
-const STRETCH: usize = 8 << 20;
 /// Length of a date in the name of a file, such as `20261222T134006Z`.
 const DATE: usize = 16;
 
-/// A backup that is being written. Dropping it before the end removes it.
-pub struct Draft<'p> {
-    path: &'p Path,
-    /// The name until it is complete.
-    unfinished: PathBuf,
-    file: File,
-    checksum: Checksum,
-    /// Bytes since the last sync.
-    unsynced: usize,
-}
-
-impl<'p> Draft<'p> {
-    /// Refuses to replace a file that is no backup.
-    pub fn create(path: &'p Path) -> Result<Self, Failure> {
-        let name = path.file_name().ok_or_else(|| Failure::new(Exit::Usage, "a backup needs the name of a file"))?;
-        if path.exists() && head_of(path).is_none() {
-            let message = format!("{} exists and is not a backup. Choose another name", path.display());
-            return Err(Failure::new(Exit::Usage, message));
-        }
-        let unfinished = path.with_file_name(format!("{}.{}.part", name.to_string_lossy(), std::process::id()));
-        let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&unfinished);
-        let file = file.map_err(failed("make", &unfinished))?;
-        Ok(Self { path, unfinished, file, checksum: Checksum::default(), unsynced: 0 })
-    }
-
-    pub fn write(&mut self, part: &[u8]) -> Result<(), Failure> {
-        self.checksum.add(part);
-        self.file.write_all(part).map_err(failed("write", &self.unfinished))?;
-        self.unsynced += part.len();
-        if self.unsynced >= STRETCH {
-            self.unsynced = 0;
-            self.file.sync_data().map_err(failed("write", &self.unfinished))?;
-            // Nobody reads the file soon, so it need not take the page cache from others.
-            #[cfg(target_os = "linux")]
-            if let Err(error) = rustix::fs::fadvise(&self.file, 0, None, rustix::fs::Advice::DontNeed) {
-                tracing::debug!(%error, "the backup stays in the page cache");
-            }
-        }
-        Ok(())
-    }
-
-    /// Completes the file, and gives it its name when all of it is durable.
-    pub fn finish(mut self) -> Result<(), Failure> {
-        let end = std::mem::take(&mut self.checksum).end();
-        let written = self.file.write_all(&end).and_then(|()| self.file.sync_all());
-        written.map_err(failed("write", &self.unfinished))?;
-        fs::rename(&self.unfinished, self.path).map_err(failed("make", self.path))?;
-        let directory = directory_of(self.path);
-        File::open(directory).and_then(|directory| directory.sync_all()).map_err(failed("sync", directory))
-    }
-}
-
-impl Drop for Draft<'_> {
-    fn drop(&mut self) {
-        match fs::remove_file(&self.unfinished) {
-            Err(error) if error.kind() != ErrorKind::NotFound => {
-                tracing::warn!(file = %self.unfinished.display(), %error, "cannot remove an unfinished backup");
-            }
-            _ => {}
-        }
-    }
-}
-
 /// Writes a backup of a state that is not in a member's snapshot. `origin` is the cluster and one of its members.
 pub fn write(
-    path: &Path,
+    target: &Target,
     (cluster, member): (ClusterId, NodeId),
     state: &mut Machine<Application>,
     history: &ConfigurationHistory,
 ) -> Result<Head, Failure> {
-    // The first line has the length, so everything is encoded twice.
-    let mut length = 0;
-    encode(state, history, |block| {
-        length += block.len() as u64;
-        Ok(())
-    })?;
-    let (index, state_hash) = (state.applied(), state.state_hash());
-    let seal = SnapshotSeal { index, state_hash, block: PIECE as u32, length, checksum: 0 };
-    let head = Head::new(cluster, member, unix_ns(), &DurableSnapshot { seal, revision: state.revision() });
-    let mut draft = Draft::create(path)?;
-    draft.write(head.line().as_bytes())?;
-    encode(state, history, |block| draft.write(block))?;
-    draft.finish()?;
-    Ok(head)
-}
-
-fn encode(
-    state: &mut Machine<Application>,
-    history: &ConfigurationHistory,
-    mut take: impl FnMut(&[u8]) -> Result<(), Failure>,
-) -> Result<(), Failure> {
+    let head = Head::new(cluster, member, unix_ns(), state.revision(), state.applied());
+    let (mut encoder, first) = Encoder::begin(&head);
+    let mut writer = Writer::open(target)?;
+    writer.write(&first)?;
     let mut snapshotter = Snapshotter::begin(state, history);
     while !snapshotter.is_over() {
-        snapshotter.block(state, PIECE, &mut take).unwrap_or(Ok(()))?;
+        if let Some(bytes) = snapshotter.block(state, PIECE, |block| encoder.block(block)) {
+            writer.write(&bytes.expect("our own snapshot is valid"))?;
+        }
     }
-    Ok(())
+    writer.write(&encoder.finish().expect("our own snapshot is valid"))?;
+    writer.finish().map(|_| head)
 }
 
-fn directory_of(path: &Path) -> &Path {
-    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
-}
-
-fn failed(doing: &str, path: &Path) -> impl FnOnce(io::Error) -> Failure {
+pub(super) fn failed(doing: &str, path: &Path) -> impl FnOnce(io::Error) -> Failure {
     let doing = format!("{doing} {}", path.display());
     move |error| Failure::system(&doing, error)
 }
 
 /// Reads the first line of a backup. `None` if the file is not a backup.
-fn head_of(path: &Path) -> Option<Head> {
+pub(super) fn head_of(path: &Path) -> Option<Head> {
     let mut line = Vec::new();
     BufReader::new(File::open(path).ok()?).take(HEAD_MAX as u64).read_until(b'\n', &mut line).ok()?;
     Head::parse(&line)
@@ -160,27 +75,29 @@ fn name_parts(path: &Path) -> (String, String) {
     (stem, end)
 }
 
+/// Whether this is the name of a backup in the series of `path`.
+pub(super) fn is_of_series(path: &Path, name: &str) -> bool {
+    let (stem, end) = name_parts(path);
+    let date = name.strip_prefix(&format!("{stem}-")).and_then(|rest| rest.strip_suffix(&end));
+    date.is_some_and(|date| {
+        let is_date = |(place, letter): (usize, char)| match place {
+            8 => letter == 'T',
+            15 => letter == 'Z',
+            _ => letter.is_ascii_digit(),
+        };
+        date.len() == DATE && date.chars().enumerate().all(is_date)
+    })
+}
+
 /// Deletes the oldest backups of a series, so that `keep` are left.
 pub fn delete_oldest(path: &Path, keep: usize) -> Result<(), Failure> {
     let directory = directory_of(path);
-    let (stem, end) = name_parts(path);
-    let is_of_series = |name: &str| {
-        let date = name.strip_prefix(&format!("{stem}-")).and_then(|rest| rest.strip_suffix(&end));
-        date.is_some_and(|date| {
-            let is_date = |(place, letter): (usize, char)| match place {
-                8 => letter == 'T',
-                15 => letter == 'Z',
-                _ => letter.is_ascii_digit(),
-            };
-            date.len() == DATE && date.chars().enumerate().all(is_date)
-        })
-    };
     let entries = fs::read_dir(directory).and_then(Iterator::collect::<io::Result<Vec<_>>>);
     let entries = entries.map_err(failed("read", directory))?;
     let mut names: Vec<String> = entries
         .into_iter()
         .filter_map(|entry| entry.file_name().into_string().ok())
-        .filter(|n| is_of_series(n))
+        .filter(|n| is_of_series(path, n))
         .collect();
     names.sort_unstable();
     let surplus = names.len().saturating_sub(keep);
@@ -195,6 +112,8 @@ pub fn delete_oldest(path: &Path, keep: usize) -> Result<(), Failure> {
 /// A whole and undamaged backup.
 pub struct Backup {
     pub head: Head,
+    /// Length of the file.
+    pub bytes: u64,
     pub state: Machine<Application>,
     /// The configuration of the cluster that it comes from.
     pub configuration: ConfigurationDraft,
@@ -219,13 +138,28 @@ impl Contents {
     }
 }
 
-/// Reads a backup, and restores its state in memory for a cluster with this configuration.
+/// Opens a backup, or standard input for `-`.
+fn open(path: &Path) -> Result<Box<dyn Read>, Failure> {
+    let wrong = |why: &str| Err(Failure::new(Exit::Usage, why));
+    match path.as_os_str() == "-" {
+        true if io::stdin().is_terminal() => wrong("standard input is a terminal. Name a backup, or pipe one in"),
+        true => Ok(Box::new(io::stdin())),
+        false if path.is_dir() => wrong(&format!("{} is a directory. Name the file of a backup", path.display())),
+        false => Ok(Box::new(File::open(path).map_err(failed("read", path))?)),
+    }
+}
+
+/// Reads a backup once, and restores its state in memory for a cluster with this configuration.
 pub fn read(path: &Path, configuration: &Configuration) -> Result<Backup, Failure> {
-    let wrong = |why: &str| Failure::new(Exit::NotDone, format!("{} {why}", path.display()));
+    let name = if path.as_os_str() == "-" { "standard input".to_owned() } else { path.display().to_string() };
+    let wrong = |why: &str| Failure::new(Exit::NotDone, format!("{name} {why}"));
     let cut_off = || wrong("is cut off: its end is missing");
     let damaged = || wrong("is damaged: its content does not fit its checksum");
-    let unreadable = |error| failed("read", path)(error);
-    let mut input = BufReader::new(File::open(path).map_err(unreadable)?);
+    let unreadable = |error: io::Error| match error.kind() {
+        ErrorKind::UnexpectedEof => cut_off(),
+        _ => Failure::system(&format!("read {name}"), error),
+    };
+    let mut input = BufReader::with_capacity(PIECE, open(path)?);
     let mut line = Vec::new();
     input.by_ref().take(HEAD_MAX as u64).read_until(b'\n', &mut line).map_err(unreadable)?;
     let Some(head) = Head::parse(&line) else {
@@ -240,17 +174,24 @@ pub fn read(path: &Path, configuration: &Configuration) -> Result<Backup, Failur
     let mut service = Application::Store(Default::default());
     service.configure(configuration);
     let mut restorer = Restorer::begin_foreign(Machine::new(service, configuration.session_ttl()));
-    let (mut left, mut piece) = (head.bytes, vec![0; PIECE]);
-    while left > 0 {
-        let most = left.min(PIECE as u64) as usize;
-        let read = match input.read(&mut piece[..most]) {
-            Ok(0) => return Err(cut_off()),
-            Err(error) if error.kind() == ErrorKind::Interrupted => continue,
-            read => read.map_err(unreadable)?,
-        };
-        checksum.add(&piece[..read]);
-        restorer.take(&piece[..read]).map_err(|_| damaged())?;
-        left -= read as u64;
+    let (mut bytes, mut piece) = (0, vec![0; PIECE]);
+    while head.whole.is_none_or(|(length, _)| bytes < length) {
+        let mut length = [0; 4];
+        input.read_exact(&mut length).map_err(unreadable)?;
+        checksum.add(&length);
+        let mut left = u32::from_le_bytes(length) as usize;
+        bytes += 4 + left as u64;
+        if left == 0 {
+            break;
+        }
+        restorer.take(&length).map_err(|_| damaged())?;
+        while left > 0 {
+            let piece = &mut piece[..left.min(PIECE)];
+            input.read_exact(piece).map_err(unreadable)?;
+            checksum.add(piece);
+            restorer.take(piece).map_err(|_| damaged())?;
+            left -= piece.len();
+        }
     }
     let (expected, mut end) = (checksum.end(), Vec::new());
     input.take(expected.len() as u64 + 1).read_to_end(&mut end).map_err(unreadable)?;
@@ -258,11 +199,12 @@ pub fn read(path: &Path, configuration: &Configuration) -> Result<Backup, Failur
         return Err(cut_off());
     }
     let configuration = restorer.configuration().cloned().ok_or_else(damaged)?;
-    let (state, _) = restorer.finish(head.index, head.state_hash).map_err(|_| damaged())?;
-    if end != expected || state.revision() != head.revision {
+    let state = restorer.finish_backup(head.index).map_err(|_| damaged())?;
+    let has_hash = head.whole.is_none_or(|(_, state_hash)| state.state_hash() == state_hash);
+    if end != expected || !has_hash || state.revision() != head.revision {
         return Err(damaged());
     }
-    Ok(Backup { head, state, configuration })
+    Ok(Backup { head, bytes: bytes + (line.len() + end.len()) as u64, state, configuration })
 }
 
 #[cfg(test)]
@@ -284,19 +226,5 @@ mod tests {
         delete_oldest(&path, 2).unwrap();
         assert_eq!(series.each_ref().map(|file| file.exists()), [true, false, true, false]);
         assert!(others.iter().all(|file| file.exists()));
-    }
-
-    #[test]
-    fn a_file_that_is_no_backup_is_not_replaced_and_an_unfinished_one_leaves_nothing() {
-        let root = tempfile::tempdir().unwrap();
-        let path = root.path().join("thesis.tex");
-        fs::write(&path, b"precious").unwrap();
-        assert!(Draft::create(&path).err().unwrap().message.contains("is not a backup"));
-        let path = root.path().join("all.ios");
-        let mut draft = Draft::create(&path).unwrap();
-        draft.write(b"half of it").unwrap();
-        assert!(!path.exists());
-        drop(draft);
-        assert_eq!(fs::read_dir(root.path()).unwrap().count(), 1);
     }
 }

@@ -2,11 +2,12 @@
 //!
 //! A backup holds every write that was acknowledged before the command began: the command reads the current revision as
 //! any linearizable read does, then asks a member that has reached it for a snapshot. It prefers followers, because the
-//! leader has more to do. If the member fails meanwhile, another one takes its place.
+//! leader has more to do. If the member fails meanwhile, another one takes its place, unless it is a stream.
 
 pub mod arguments;
 pub mod file;
 mod restore;
+pub mod target;
 
 pub use restore::restore;
 
@@ -18,7 +19,7 @@ use crate::{
     output::{data, line, notice},
 };
 use arguments::{Backup, BackupCommand};
-use file::{Draft, dated, delete_oldest};
+use file::{dated, delete_oldest};
 use ios_core::{
     configuration::{Configuration, ConfigurationDraft},
     ids::{ClusterId, Revision},
@@ -29,13 +30,14 @@ use ios_core::{
     },
     time::Span,
 };
-use ios_gateway::backup::{Head, utc};
+use ios_gateway::backup::{Encoder, Head, utc};
 use runtime::{
     client::{SnapshotCopy, find_cluster},
     clock::{Clock, unix_ns},
 };
 use serde_json::json;
 use std::{cmp::Reverse, io, path::Path, thread, time::Duration};
+use target::{Target, Writer, remove_abandoned};
 
 /// Pause before the members are asked again.
 const RETRY_AFTER: Span = Span::millis(100);
@@ -79,21 +81,32 @@ fn wait(length: Span) {
 /// Takes one backup, and prints its file, revision, member and size.
 fn take(global: &Global, arguments: &Backup, path: &Path) -> Result<(), Failure> {
     let is_series = arguments.every.is_some() || arguments.keep.is_some();
-    let path = &if is_series { dated(path, &utc(unix_ns())) } else { path.to_owned() };
-    let head = copy(global, arguments.stale, path)?;
-    if let Some(keep) = arguments.keep {
-        delete_oldest(arguments.file.as_deref().expect("seen by the caller"), keep as usize)?;
+    let series = path;
+    let path = &if is_series { dated(series, &utc(unix_ns())) } else { path.to_owned() };
+    if is_series {
+        // Only the names with a date are written, so this one may be any plain file.
+        if !series.is_file() && !matches!(Target::of(series)?, Target::File(_)) {
+            let message = "--every and --keep write files with a date in the name. Name a file, not a stream";
+            return Err(Failure::new(Exit::Usage, message));
+        }
+        remove_abandoned(series);
     }
-    let Head { cluster, member, revision, bytes, .. } = &head;
-    match global.output.unwrap_or(Format::Simple) {
-        Format::Json => line(json!({
+    let target = Target::of(path)?;
+    let (head, bytes) = copy(global, arguments.stale, &target)?;
+    if let Some(keep) = arguments.keep {
+        delete_oldest(series, keep as usize)?;
+    }
+    let Head { cluster, member, revision, .. } = &head;
+    target.print(&match global.output.unwrap_or(Format::Simple) {
+        Format::Json => json!({
             "operation": "backup", "file": path.display().to_string(), "cluster": cluster.to_string(),
             "member": member.0, "time": head.time, "revision": revision.0, "bytes": bytes,
-        })),
+        })
+        .to_string(),
         Format::Simple | Format::Table | Format::Wide => {
-            line(format_args!("{}: revision {revision} from {member}, {bytes} bytes", path.display()))
+            format!("{}: revision {revision} from {member}, {bytes} bytes", path.display())
         }
-    }
+    })
 }
 
 /// A member that can give a snapshot.
@@ -122,17 +135,20 @@ impl From<Failure> for Broken {
 }
 
 /// Copies a snapshot from a member that has reached the current revision. With `is_stale`, any member will do.
-fn copy(global: &Global, is_stale: bool, path: &Path) -> Result<Head, Failure> {
+/// Returns the first line of the backup, and its length.
+fn copy(global: &Global, is_stale: bool, target: &Target) -> Result<(Head, u64), Failure> {
     let unreachable = |why: String| Failure::new(Exit::Unreachable, format!("no backup was taken: {why}"));
     let cluster = find_cluster(&endpoints(global)?, global.timeout).map_err(|error| unreachable(error.to_string()))?;
     let revision = if is_stale { Revision(0) } else { current_revision(global)? };
+    // Opening a pipe waits for its reader, so it comes before the timeout begins.
+    let mut writer = Some(Writer::open(target)?);
     let mut clock = Clock::default();
     let deadline = clock.now() + global.timeout;
     let mut troubles: Vec<String> = Vec::new();
     loop {
         for source in sources(global, cluster, revision)? {
-            match copy_from(cluster, &source, path, global.timeout) {
-                Ok(head) => return Ok(head),
+            match copy_from(cluster, &source, (target, &mut writer), global.timeout) {
+                Ok(copied) => return Ok(copied),
                 Err(Broken::File(failure)) => return Err(failure),
                 Err(Broken::Member(error)) => {
                     troubles.push(format!("{} at {}: {error}", source.status.node, source.endpoint));
@@ -171,30 +187,52 @@ fn sources(global: &Global, cluster: ClusterId, revision: Revision) -> Result<Ve
     Ok(sources)
 }
 
-fn copy_from(cluster: ClusterId, source: &Source, path: &Path, patience: Span) -> Result<Head, Broken> {
-    let mut copy = SnapshotCopy::begin(cluster, source.endpoint.as_str(), source.status.applied, patience)?;
-    let head = Head::new(cluster, source.status.node, unix_ns(), copy.snapshot());
-    let mut draft = Draft::create(path)?;
-    draft.write(head.line().as_bytes())?;
+/// `unused` is a writer that has written nothing. Without one, the target is opened again.
+fn copy_from(
+    cluster: ClusterId,
+    source: &Source,
+    (target, unused): (&Target, &mut Option<Writer>),
+    timeout: Span,
+) -> Result<(Head, u64), Broken> {
+    let copy = SnapshotCopy::begin(cluster, source.endpoint.as_str(), source.status.applied, timeout)?;
+    let snapshot = copy.snapshot();
+    let head = Head::new(cluster, source.status.node, unix_ns(), snapshot.revision, snapshot.seal.index);
+    let writer = unused.take().map_or_else(|| Writer::open(target), Ok)?;
+    match write(copy, &head, writer) {
+        Ok(bytes) => Ok((head, bytes)),
+        // A stream cannot begin again.
+        Err(Broken::Member(error)) if !matches!(target, Target::File(_)) => {
+            let (node, endpoint) = (source.status.node, &source.endpoint);
+            let message = format!("the backup is cut off: {node} at {endpoint}: {error}. Run the command again");
+            Err(Failure::new(Exit::Unreachable, message).into())
+        }
+        Err(broken) => Err(broken),
+    }
+}
+
+fn write(mut copy: SnapshotCopy, head: &Head, mut writer: Writer) -> Result<u64, Broken> {
+    let invalid = |_| io::Error::other("what it sent is not a snapshot");
+    let (mut encoder, first) = Encoder::begin(head);
+    writer.write(&first)?;
     let mut clock = Clock::default();
     let mut begun = clock.now();
     while let Some(block) = copy.next_block()? {
-        draft.write(&block)?;
+        writer.write(&encoder.block(&block).map_err(invalid)?)?;
         // Half of the time is left to the member's other clients.
         wait(clock.now().since(begun).min(REST_MAX));
         begun = clock.now();
     }
-    draft.finish()?;
-    Ok(head)
+    writer.write(&encoder.finish().map_err(invalid)?)?;
+    Ok(writer.finish()?)
 }
 
 /// Checks a backup, and shows what it holds.
 fn inspect(global: &Global, path: &Path) -> Result<Exit, Failure> {
     let any = Configuration::new(ConfigurationDraft::default()).expect("the defaults are valid");
-    let file::Backup { head, state, configuration } = file::read(path, &any)?;
+    let file::Backup { head, bytes, state, configuration } = file::read(path, &any)?;
     let file::Contents { keys, leases, leased_keys } = file::Contents::of(&state);
     let members: Vec<String> = configuration.members.iter().map(ToString::to_string).collect();
-    let Head { cluster, member, time, revision, index, bytes, .. } = &head;
+    let Head { cluster, member, time, revision, index, .. } = &head;
     match global.output.unwrap_or(Format::Simple) {
         Format::Json => line(json!({
             "cluster": cluster.to_string(), "member": member.0, "time": time, "revision": revision.0,

@@ -25,7 +25,7 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, Failure> {
     let config = connection::file(global)?;
     let id = member_id(&config, &arguments.member, global)?;
     let data = data(&arguments.member, id);
-    let Backup { head, state, configuration } = file::read(&arguments.file, &config.configuration)?;
+    let Backup { head, state, configuration, .. } = file::read(&arguments.file, &config.configuration)?;
     let (theirs, ours) = (&configuration.application, &config.configuration.draft().application);
     if theirs != ours {
         let message = format!("the backup is of a cluster with application = \"{theirs}\", not \"{ours}\"");

@@ -4,9 +4,9 @@ use crate::{
     arguments::Global,
     config::{ClusterFile, Listen, Member},
     exit::{Exit, Failure},
-    output::notice,
     serve::start,
     temp_dir,
+    temporary::Temporary,
 };
 use ios_core::{
     configuration::{Configuration, ConfigurationDraft},
@@ -16,36 +16,23 @@ use runtime::{
     disk::Persistence,
     server::{self, Server},
 };
-use std::{
-    fs,
-    net::TcpListener,
-    path::{Path, PathBuf},
-};
+use std::{fs, net::TcpListener, path::Path};
 
-/// A temporary directory, removed when this value is dropped.
-pub struct TempDir {
-    path: PathBuf,
-}
+/// A temporary directory, removed when this value is dropped or a signal ends the process.
+pub struct TempDir(Temporary);
 
 impl TempDir {
     /// Creates a new directory in `parent`.
     pub fn create(parent: &Path) -> Result<Self, Failure> {
-        let directory = Self { path: temp_dir::create(parent, "ios-bench")? };
-        let log = directory.path.join("log");
-        fs::create_dir(&log).map_err(|error| Failure::system(&format!("make {}", log.display()), error))?;
-        Ok(directory)
+        let path = temp_dir::create(parent, "ios-bench")?;
+        let log = path.join("log");
+        let made = Temporary::create(path, |_| fs::create_dir(&log));
+        let (directory, ()) = made.map_err(|error| Failure::system(&format!("make {}", log.display()), error))?;
+        Ok(Self(directory))
     }
 
     pub fn path(&self) -> &Path {
-        &self.path
-    }
-}
-
-impl Drop for TempDir {
-    fn drop(&mut self) {
-        if let Err(error) = fs::remove_dir_all(&self.path) {
-            notice(format_args!("ios: cannot remove {}: {error}", self.path.display()));
-        }
+        self.0.path()
     }
 }
 

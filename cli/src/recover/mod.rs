@@ -10,11 +10,11 @@ pub mod arguments;
 
 use crate::{
     arguments::{Format, Global},
-    backup::file,
+    backup::{file, target::Target},
     connection,
     exit::{Exit, Failure},
     members::{self, leader_of},
-    output::{columns, data, line, notice},
+    output::{columns, line, notice},
     serve::{application, write_for_owner},
     shell_commands::{absolute_text, program, quoted},
 };
@@ -37,7 +37,7 @@ pub fn run(global: &Global, command: &Recover) -> Result<Exit, Failure> {
     match command {
         Recover::Seal { data } => seal(global, data),
         Recover::Show { data } if is_json(global) => line(Disks::read(global, data)?.json()).map(|()| Exit::Ok),
-        Recover::Show { data } => Disks::read(global, data)?.print().map(|()| Exit::Ok),
+        Recover::Show { data } => line(Disks::read(global, data)?.text()).map(|()| Exit::Ok),
         Recover::Build(build) => self::build(global, build),
     }
 }
@@ -103,7 +103,8 @@ fn build_command(global: &Global, disks: &[PathBuf], to: &Path) -> String {
     let text = |path: &Path| quoted(&absolute_text(path).unwrap_or_else(|| path.display().to_string()));
     let disks: Vec<String> = disks.iter().map(|disk| text(disk)).collect();
     let config = global.config.as_deref().map_or("FILE".to_owned(), text);
-    format!("{} recover build {} --to {} --config {config}", quoted(&program()), disks.join(" "), text(to))
+    let to = if to.as_os_str() == "-" { "-".to_owned() } else { text(to) };
+    format!("{} recover build {} --to {to} --config {config}", quoted(&program()), disks.join(" "))
 }
 
 // ---- Reading.
@@ -157,9 +158,9 @@ impl Disks {
         Ok(Self { rows, objects, recovery, cluster, first: nodes[0], missing, is_whole, written: last_written })
     }
 
-    fn print(&self) -> Result<(), Failure> {
+    fn text(&self) -> String {
         let table = columns(&["MEMBER", "SEALED", "COMMITTED", "LAST", "WRITTEN", "DIRECTORY"], &self.rows);
-        data(format!("{table}{}\n", self.verdict()).as_bytes())
+        format!("{table}{}", self.verdict())
     }
 
     fn json(&self) -> Value {
@@ -205,10 +206,11 @@ fn names(nodes: NodeSet) -> String {
 
 fn build(global: &Global, arguments: &Build) -> Result<Exit, Failure> {
     let Build { data: paths, to, accept_loss, dead } = arguments;
+    let target = Target::of(to)?;
     let mut disks = Disks::read(global, paths)?;
     let mut report = disks.json();
     if !is_json(global) {
-        disks.print()?;
+        target.print(&disks.text())?;
     }
     if !disks.is_whole {
         let dead: NodeSet = dead.iter().copied().collect();
@@ -228,16 +230,17 @@ fn build(global: &Global, arguments: &Build) -> Result<Exit, Failure> {
         let command = format!("{} recover seal DIRECTORY", program());
         Failure::new(Exit::NotDone, format!("nothing was written: {error}. To seal it: {command}"))
     })?;
-    let Head { revision, index, .. } = file::write(to, (disks.cluster, disks.first), &mut state, &history)?;
+    let Head { revision, index, .. } = file::write(&target, (disks.cluster, disks.first), &mut state, &history)?;
     report["file"] = json!({ "path": to.display().to_string(), "revision": revision.0, "index": index.0 });
     match is_json(global) {
-        true => line(report)?,
-        false => line(format_args!("{}: revision {revision}, index {index}", to.display()))?,
+        true => target.print(&report.to_string())?,
+        false => target.print(&format!("{}: revision {revision}, index {index}", to.display()))?,
     }
     notice("found the new cluster with this file: for each of its members, on its machine, with an empty directory:");
     let text = |path: &Path| quoted(&absolute_text(path).unwrap_or_else(|| path.display().to_string()));
     for member in connection::file(global)?.members {
-        let (file, config) = (text(to), global.config.as_deref().map_or("FILE".to_owned(), text));
+        let file = if matches!(target, Target::File(_)) { text(to) } else { "FILE".to_owned() };
+        let config = global.config.as_deref().map_or("FILE".to_owned(), text);
         let program = quoted(&program());
         notice(format_args!("  {program} restore {file} --id {} --config {config} --data DIRECTORY", member.id.0));
     }

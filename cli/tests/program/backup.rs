@@ -4,9 +4,11 @@ use crate::{
     fixture::{Cluster, IOS, assert_success, clean, eventually},
     readme::{lines, transcript},
 };
+use rustix::process::{Pid, Signal, kill_process};
 use std::{
     fs,
     io::{BufRead, BufReader},
+    os::unix::{fs::symlink, process::ExitStatusExt},
     path::{Path, PathBuf},
     process::{Command, Output, Stdio},
 };
@@ -334,6 +336,119 @@ fn a_series_of_backups_keeps_the_newest_ones() {
     let last = names().pop().unwrap();
     cluster.ios(&["backup", text(&file), "--keep", "1"]);
     assert!(names().len() == 1 && names()[0] >= last, "{:?}", names());
+}
+
+fn names(directory: &Path) -> Vec<String> {
+    fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect()
+}
+
+/// Runs a line in the cluster's directory, and returns its output and exit code.
+fn shell(cluster: &Cluster, line: &str) -> (String, i32) {
+    let mut shell = Command::new("bash");
+    clean(&mut shell);
+    shell.env("IOS_CONFIG", cluster.config()).env("IOS_TIMEOUT", "20s").current_dir(cluster.root.path());
+    let (output, errors, exit) =
+        said(shell.args(["-eo", "pipefail", "-c", &line.replace("IOS", IOS)]).output().unwrap());
+    (output + &errors, exit)
+}
+
+/// Writes and deletes a long secret. It stays in the history, and in a reply that its session keeps.
+pub fn delete_a_secret(cluster: &Cluster) {
+    cluster.ios(&["put", "password", &"hunter2".repeat(5000)]);
+    cluster.ios(&["txn", "get password; delete password"]);
+}
+
+pub fn has_no_secret(file: &Path) -> bool {
+    let content = fs::read(file).unwrap();
+    content.len() < 5000 && !content.windows(7).any(|window| window == b"hunter2")
+}
+
+#[test]
+fn a_backup_holds_no_deleted_value() {
+    let mut cluster = Cluster::start(1, "");
+    cluster.leader();
+    cluster.ios(&["put", "a", "1"]);
+    delete_a_secret(&cluster);
+    assert!(has_no_secret(&back_up(&cluster, &[])));
+    cluster.kill(0);
+    let (output, exit) = shell(&cluster, "IOS recover seal n0; IOS recover build n0 --to - > recovered");
+    let recovered = cluster.root.path().join("recovered");
+    assert!(exit == 0 && has_no_secret(&recovered), "{output}");
+    assert_eq!(restored(1, &recovered, &[]).ios(&["ls"]), "a, 1\n");
+}
+
+#[test]
+fn a_backup_in_the_first_format_is_restored() {
+    let new = restored(1, &Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/program/format-1.backup"), &[]);
+    assert_eq!(new.ios(&["ls"]), "greeting, hello\nleased, 1\n");
+}
+
+#[test]
+fn backups_go_through_streams_and_links() {
+    let cluster = Cluster::start(1, "");
+    cluster.leader();
+    cluster.ios(&["put", "a", "1"]);
+    let root = cluster.root.path();
+    fs::create_dir(root.join("folder")).unwrap();
+    symlink("folder/real", root.join("link")).unwrap();
+    for line in [
+        "IOS backup - | IOS backup inspect -",
+        "IOS backup /dev/stdout | IOS backup inspect /dev/stdin",
+        "IOS backup /dev/stdout --json > redirected; IOS backup inspect redirected",
+        "mkfifo pipe; IOS backup pipe & IOS backup inspect pipe; wait $!; test -p pipe",
+        "touch empty; IOS backup empty; IOS backup inspect empty",
+        "IOS backup link; IOS backup link; test -L link; IOS backup inspect folder/real",
+        "IOS backup - | tee piped | IOS restore - --id 0 --data new; IOS backup inspect piped",
+    ] {
+        let (output, exit) = shell(&cluster, line);
+        assert!(exit == 0 && output.contains("whole and undamaged"), "{line}: {output}");
+    }
+    for (line, why) in [
+        ("IOS backup folder", "such as folder/ios.backup"),
+        ("IOS backup folder/ --keep 1", "is a directory"),
+        ("IOS backup - --keep 1", "not a stream"),
+        ("ln -s loop loop; IOS backup loop", "a loop of symbolic links"),
+        ("IOS backup /dev/full", "No space left"),
+        ("IOS backup inspect folder", "Name the file of a backup"),
+        ("head -c 300 piped | IOS backup inspect -", "standard input is cut off"),
+    ] {
+        let (output, exit) = shell(&cluster, line);
+        assert!(exit != 0 && output.contains(why), "{line}: {output}");
+    }
+    assert!(names(root).iter().all(|name| !name.starts_with('-') && !name.ends_with(".part")));
+}
+
+#[test]
+fn a_backup_that_is_stopped_leaves_no_file_for_ever() {
+    let cluster = Cluster::start(1, "");
+    cluster.leader();
+    let value = "x".repeat(100_000);
+    (0..30).for_each(|key| drop(cluster.ios(&["put", &key.to_string(), &value])));
+    let folder = cluster.root.path().join("backups");
+    fs::create_dir(&folder).unwrap();
+    let file = folder.join("all.ios");
+    let unfinished = || names(&folder).iter().any(|name| name.ends_with(".part"));
+    for signal in [Signal::TERM, Signal::KILL] {
+        let mut command = cluster.command(&["backup", text(&file), "--every", "1s"]);
+        let mut backup = command.stdout(Stdio::null()).spawn().unwrap();
+        let send = |signal| kill_process(Pid::from_child(&backup), signal).unwrap();
+        eventually("it is paused in the middle of a backup", || {
+            send(Signal::CONT);
+            (0..1000).any(|_| unfinished()) && {
+                send(Signal::STOP);
+                unfinished()
+            }
+        });
+        send(signal);
+        send(Signal::CONT);
+        assert_eq!(backup.wait().unwrap().signal(), Some(signal.as_raw()));
+        assert!(signal == Signal::KILL || !unfinished(), "{:?}", names(&folder));
+    }
+    fs::write(folder.join("all-20260101T000000Z.ios.1.part"), "of a power failure").unwrap();
+    fs::write(folder.join("film.1.part"), "of another program").unwrap();
+    cluster.ios(&["backup", text(&file), "--keep", "1"]);
+    let left = names(&folder);
+    assert!(left.len() == 2 && left.contains(&"film.1.part".to_owned()), "{left:?}");
 }
 
 /// Runs the page's commands in their order. Its cluster is restored from the backup that its first part has taken.

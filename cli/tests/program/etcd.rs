@@ -117,9 +117,11 @@ fn etcdctl_does_what_its_users_know() {
     assert_eq!(ask(&cluster, "alarm list", ""), "");
 
     // A snapshot is saved from one member.
+    crate::backup::delete_a_secret(&cluster);
     let snapshot = cluster.root.path().join("snapshot");
     let save = etcdctl(&cluster, &[0], &["snapshot", "save", snapshot.to_str().unwrap()]);
     assert!(said(save, "").contains("saved"));
+    assert!(crate::backup::has_no_secret(&snapshot));
     let restored = restored(1, &snapshot, &[]);
     assert_eq!(restored.ios(&["get", "s"]), "1\n");
 }

@@ -11,7 +11,7 @@ use crate::{
     service::{
         Answer,
         snapshot::Restorer,
-        store::{Operation, Store, request::encode},
+        store::{Keys, Operation, Store, request::encode},
     },
     time::{Span, Time},
 };
@@ -177,4 +177,27 @@ fn snapshots_hold_the_state_before_and_after_the_start() {
         let (restored, _) = restorer.finish(before.applied(), before.state_hash()).unwrap();
         assert_eq!((restored.origin(), restored.service()), (before.origin(), before.service()));
     }
+}
+
+#[test]
+fn a_backup_has_only_the_current_state_and_restores_like_the_whole_snapshot() {
+    let mut machine = state(LeaseId(7));
+    let delete = Operation::Delete { keys: Keys::One(b"c"), limit: 1, previous: true };
+    run(&mut machine, &[Operation::put(b"c", b"secret"), delete, Operation::put(b"a", b"now")]);
+    let taking = Snapshotter::begin(&mut machine, &ConfigurationHistory::new(configuration()));
+    let whole = stream(taking, &mut machine);
+    let secrets = |bytes: &[u8]| bytes.windows(6).filter(|window| window == b"secret").count();
+    assert_eq!(secrets(&whole), 2, "in a reply and in the history");
+    for size in [1, 7, whole.len()] {
+        let mut filter = Filter::default();
+        let backup: Vec<u8> = whole.chunks(size).flat_map(|block| filter.take(block).unwrap()).collect();
+        assert_eq!((secrets(&backup), filter.finish()), (0, Ok([0; 4])));
+        let mut restorer = Restorer::begin(&machine, &configuration());
+        restorer.take(&backup).unwrap();
+        let restored = restorer.finish_backup(machine.applied()).unwrap();
+        assert_eq!(started(&restored, RestoredLeases::Keep, NOON), started(&machine, RestoredLeases::Keep, NOON));
+    }
+    let mut filter = Filter::default();
+    filter.take(&whole[..whole.len() - 1]).unwrap();
+    assert!(filter.finish().is_err() && Filter::default().take(&[0xff; 4]).is_err());
 }

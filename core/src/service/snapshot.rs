@@ -32,7 +32,7 @@ const STEPS_MAX: usize = 1024;
 /// The highest count accepted from a snapshot. No cluster reaches it, and counting on from it cannot overflow.
 pub(crate) const COUNT_MAX: u64 = u64::MAX / 2;
 /// Maximum bytes of one part. The largest are a key with its value, and the reply of a session.
-const PART_MAX: usize = 64 << 20;
+pub(crate) const PART_MAX: usize = 64 << 20;
 
 /// The first part of a snapshot.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -238,6 +238,13 @@ impl<S: Service> Restorer<S> {
         }
         self.stream.drain(..read);
         Ok(())
+    }
+
+    /// Returns the state of a [backup](crate::backup::Filter), if it is complete and has the expected index. It has no
+    /// hash to compare, because parts of the snapshot are left out. The caller checks its bytes.
+    pub fn finish_backup(self, index: Index) -> Result<Machine<S>, BadSnapshot> {
+        let state_hash = self.machine.state_hash();
+        self.finish(index, state_hash).map(|(machine, _)| machine)
     }
 
     /// Returns the restored state, and the configurations at its index, if it is complete and has the expected index

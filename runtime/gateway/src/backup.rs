@@ -1,25 +1,29 @@
 //! The format of a backup, which `ios backup` and `etcdctl snapshot save` write, and `ios restore` reads.
 //!
 //! ```text
-//! {"bytes":1234,"cluster":"5a0c...","format":"ios-backup-1","index":41,"member":0,"revision":42,"state_hash":"...",
-//!  "time":"2026-12-22T13:40:06Z"}           one line of JSON
-//! the snapshot of that member              `bytes` long: see `core/src/service/snapshot.rs`
+//! {"cluster":"5a0c...","format":"ios-backup-2","index":41,"member":0,"revision":42,"time":"2026-12-22T13:40:06Z"}
+//! the snapshot of that member              without history and sessions: see `core/src/backup/filter.rs`
+//! a part of length 0                       4 bytes
 //! empty lines                              up to a multiple of 512 bytes
 //! the SHA-256 of everything before         32 bytes
 //! ```
 //! `etcdctl` expects this checksum at the end of a snapshot. It covers every byte, so a file that is cut off or damaged
 //! anywhere is not taken for a backup.
+//!
+//! `ios-backup-1` is only read. It has the whole snapshot, with its length and hash in the first line.
 
 use ios_core::{
+    backup::Filter,
     ids::{ClusterId, Index, NodeId, Revision},
-    message::DurableSnapshot,
+    service::snapshot::BadSnapshot,
 };
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 /// The name of this format, in the first line.
-pub const FORMAT: &str = "ios-backup-1";
+pub const FORMAT: &str = "ios-backup-2";
+const FORMAT_1: &str = "ios-backup-1";
 /// The longest first line, with its line break.
 pub const HEAD_MAX: usize = 1024;
 /// The length of the part before the checksum is a multiple of this.
@@ -33,24 +37,21 @@ pub struct Head {
     pub member: NodeId,
     /// When the snapshot was copied, in UTC: `2026-12-22T13:40:06Z`.
     pub time: String,
-    /// The revision and the index of the state, and its hash.
+    /// The revision and the index of the state.
     pub revision: Revision,
     pub index: Index,
-    pub state_hash: u64,
-    /// Length of the snapshot in bytes.
-    pub bytes: u64,
+    /// Only in the first format: the length of the snapshot in bytes, and the hash of its state.
+    pub whole: Option<(u64, u64)>,
 }
 
 impl Head {
     /// `unix_ns` is the time of day in nanoseconds since 1970.
-    pub fn new(cluster: ClusterId, member: NodeId, unix_ns: u64, snapshot: &DurableSnapshot) -> Self {
-        let DurableSnapshot { seal, revision } = *snapshot;
-        let (index, state_hash, bytes) = (seal.index, seal.state_hash, seal.length);
-        Self { cluster, member, time: utc(unix_ns), revision, index, state_hash, bytes }
+    pub fn new(cluster: ClusterId, member: NodeId, unix_ns: u64, revision: Revision, index: Index) -> Self {
+        Self { cluster, member, time: utc(unix_ns), revision, index, whole: None }
     }
 
     /// The line with its line break.
-    pub fn line(&self) -> String {
+    fn line(&self) -> String {
         let head = json!({
             "format": FORMAT,
             "cluster": self.cluster.to_string(),
@@ -58,8 +59,6 @@ impl Head {
             "time": self.time,
             "revision": self.revision.0,
             "index": self.index.0,
-            "state_hash": format!("{:016x}", self.state_hash),
-            "bytes": self.bytes,
         });
         format!("{head}\n")
     }
@@ -68,16 +67,46 @@ impl Head {
     pub fn parse(line: &[u8]) -> Option<Self> {
         let head: Value = serde_json::from_slice(line.strip_suffix(b"\n")?).ok()?;
         let (text, number) = (|name: &str| head.get(name)?.as_str(), |name: &str| head.get(name)?.as_u64());
-        (text("format")? == FORMAT).then_some(())?;
+        let whole = match text("format")? {
+            FORMAT => None,
+            FORMAT_1 => Some((number("bytes")?, u64::from_str_radix(text("state_hash")?, 16).ok()?)),
+            _ => return None,
+        };
         Some(Self {
             cluster: ClusterId(u128::from_str_radix(text("cluster")?, 16).ok()?),
             member: NodeId(number("member")?.try_into().ok()?),
             time: text("time")?.to_owned(),
             revision: Revision(number("revision")?),
             index: Index(number("index")?),
-            state_hash: u64::from_str_radix(text("state_hash")?, 16).ok()?,
-            bytes: number("bytes")?,
+            whole,
         })
+    }
+}
+
+/// Turns the blocks of a snapshot into the bytes of a backup.
+pub struct Encoder {
+    filter: Filter,
+    checksum: Checksum,
+}
+
+impl Encoder {
+    /// Also returns the first bytes.
+    pub fn begin(head: &Head) -> (Self, Vec<u8>) {
+        let (line, mut checksum) = (head.line().into_bytes(), Checksum::default());
+        checksum.add(&line);
+        (Self { filter: Filter::default(), checksum }, line)
+    }
+
+    /// Returns the next bytes. There may be none.
+    pub fn block(&mut self, block: &[u8]) -> Result<Vec<u8>, BadSnapshot> {
+        self.filter.take(block).inspect(|bytes| self.checksum.add(bytes))
+    }
+
+    /// Returns the last bytes.
+    pub fn finish(mut self) -> Result<Vec<u8>, BadSnapshot> {
+        let last = self.filter.finish()?;
+        self.checksum.add(&last);
+        Ok([&last[..], &self.checksum.end()].concat())
     }
 }
 
@@ -134,15 +163,14 @@ mod tests {
             time: utc(1_797_946_806_123_456_789),
             revision: Revision(42),
             index: Index(41),
-            state_hash: 7,
-            bytes: 1234,
+            whole: None,
         };
         assert_eq!(head.time, "2026-12-22T13:40:06Z");
         let line = head.line();
         assert_eq!(Head::parse(line.as_bytes()), Some(head));
         assert!(line.len() < HEAD_MAX && !line.trim_end().contains('\n'));
         assert_eq!(Head::parse(line.trim_end().as_bytes()), None, "it is cut off");
-        assert_eq!(Head::parse(line.replace(FORMAT, "ios-backup-2").as_bytes()), None);
+        assert_eq!(Head::parse(line.replace(FORMAT, "ios-backup-3").as_bytes()), None);
         assert_eq!(Head::parse(line.replace("\"member\":2", "\"member\":256").as_bytes()), None);
         assert_eq!(utc(u64::MAX), "2554-07-21T23:34:33Z");
     }

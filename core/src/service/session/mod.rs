@@ -145,6 +145,23 @@ enum Tag {
     Origin = 4,
 }
 
+/// What a part of a snapshot describes.
+pub(crate) enum Part<'a> {
+    /// A session, or one of its replies.
+    Session,
+    /// The service, which has written these bytes.
+    Service(&'a [u8]),
+    Other,
+}
+
+pub(crate) fn classify(part: &[u8]) -> Part<'_> {
+    match part.split_first() {
+        Some((tag, _)) if *tag == Tag::Session as u8 || *tag == Tag::Reply as u8 => Part::Session,
+        Some((tag, rest)) if *tag == Tag::Service as u8 => Part::Service(rest),
+        _ => Part::Other,
+    }
+}
+
 impl<S: Service> Machine<S> {
     /// The state before the first batch. `ttl` is the lifetime of a session without requests, in log time.
     pub fn new(service: S, ttl: Span) -> Self {

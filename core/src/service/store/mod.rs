@@ -30,6 +30,7 @@ pub mod watch;
 pub use codec::List;
 pub use reply::{Brief, Found, Marks, Outcome, Pair, Problem, REPLY_MAX, Reply};
 pub use request::{Attach, BadRequest, By, Keys, OPERATIONS_MAX, Operation, Order, Part, Put, Range};
+pub(crate) use snapshot::{is_change, is_head};
 pub use transaction::{Compare, Relation, Target, Transaction};
 pub use watch::{Event, Watch};
 

@@ -25,6 +25,16 @@ const LEASE: u8 = 1;
 const ENTRY: u8 = 2;
 const CHANGE: u8 = 3;
 
+/// Whether a part has the form of the store's first one.
+pub(crate) fn is_head(part: &[u8]) -> bool {
+    part.first() == Some(&HEAD) && [1 + 4 * 8, 1 + 5 * 8].contains(&part.len())
+}
+
+/// Whether a part belongs to the history.
+pub(crate) fn is_change(part: &[u8]) -> bool {
+    part.first() == Some(&CHANGE)
+}
+
 /// The progress of a snapshot.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Taking {

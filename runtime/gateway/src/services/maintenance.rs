@@ -3,7 +3,7 @@
 
 use super::{outcome, request};
 use crate::{
-    backup::{Checksum, Head, Progress},
+    backup::{Encoder, Head, Progress},
     calls::{Call, Member},
     error::{self, Error},
     messages::etcdserverpb::{
@@ -113,7 +113,7 @@ pub async fn hash_kv(call: &Call, of: HashKvRequest) -> Result<HashKvResponse, E
     })
 }
 
-/// Sends a backup: the snapshot of this member, with everything that was acknowledged before the call. Without a
+/// Sends a backup: the state of this member, with everything that was acknowledged before the call. Without a
 /// leader it has what this member has applied, which is how the data of a cluster without a quorum is saved.
 pub async fn snapshot(call: &Call) -> Result<(), Error> {
     call.message().await.ok_or(error::NO_MESSAGE)?;
@@ -124,24 +124,23 @@ pub async fn snapshot(call: &Call) -> Result<(), Error> {
     }
     let snapshot = durable_snapshot(call, current).await?;
     let (cluster, member, unix_ns) = call.member(|member| (member.status.cluster, member.status.node, member.unix_ns));
-    let head = Head::new(cluster.ok_or(error::NO_LEADER)?, member, unix_ns, &snapshot);
-    let (mut checksum, mut left) = (Checksum::default(), snapshot.seal.length);
+    let head = Head::new(cluster.ok_or(error::NO_LEADER)?, member, unix_ns, snapshot.revision, snapshot.seal.index);
+    // An upper bound, because the backup leaves out parts of the snapshot.
+    let mut left = snapshot.seal.length;
     let send = async |blob: Bytes, remaining_bytes: u64| {
         let header = call.header(snapshot.revision);
         call.send(&SnapshotResponse { header, remaining_bytes, blob, version: call.version().to_string() }).await;
     };
-    let head = head.line();
-    checksum.add(head.as_bytes());
+    let (mut encoder, head) = Encoder::begin(&head);
     send(head.into(), left).await;
     for number in 0..snapshot.seal.blocks() {
         // A block that is read too early would wait in memory.
         call.wait_for_room().await;
         let block = snapshot_block(call, snapshot.seal, number).await?;
-        checksum.add(&block);
         left -= block.len() as u64;
-        send(block, left).await;
+        send(encoder.block(&block).map_err(|_| error::UNEXPECTED)?.into(), left).await;
     }
-    send(checksum.end().into(), 0).await;
+    send(encoder.finish().map_err(|_| error::UNEXPECTED)?.into(), 0).await;
     Ok(())
 }
 

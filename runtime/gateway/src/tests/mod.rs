@@ -185,7 +185,12 @@ impl World {
                 self.gateway.respond(ClientResponse::Snapshot { tag, snapshot, written: 0 });
             }
             Action::Send(ClientRequest::SnapshotBlock { tag, seal, number }) => {
-                let payload = vec![number as u8; seal.bytes_of(number)].into();
+                // The snapshot is one part.
+                let mut payload = vec![number as u8; seal.bytes_of(number)];
+                if number == 0 {
+                    payload[..4].copy_from_slice(&(seal.length as u32 - 4).to_le_bytes());
+                }
+                let payload = payload.into();
                 self.gateway.respond(ClientResponse::SnapshotBlock { tag, payload });
             }
             Action::Send(ClientRequest::Roster { tag }) => {

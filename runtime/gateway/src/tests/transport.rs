@@ -169,9 +169,9 @@ fn a_snapshot_ends_with_its_checksum() {
     let (content, checksum) = snapshot.split_at(snapshot.len() - 32);
     assert_eq!(Sha256::digest(content)[..], *checksum);
     let head = content.split_inclusive(|byte| *byte == b'\n').next().and_then(Head::parse).unwrap();
-    assert_eq!((head.revision, head.bytes, &*head.time), (Revision(2), 2500, "2026-06-21T00:00:00Z"));
-    let stream = &content[head.line().len()..][..2500];
-    assert!(stream.chunks(1000).zip(0..).all(|(block, number)| block.iter().all(|byte| *byte == number)));
+    assert_eq!((head.revision, &*head.time), (Revision(2), "2026-06-21T00:00:00Z"));
+    let stream = &content[content.iter().position(|byte| *byte == b'\n').unwrap() + 1..][..2500];
+    assert!(stream.chunks(1000).zip(0..).all(|(block, number)| block[4..].iter().all(|byte| *byte == number)));
 }
 
 #[test]

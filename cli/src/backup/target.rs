@@ -1,0 +1,187 @@
+//! Where a backup is written: to a file, which has another name until it is complete, or to a stream.
+
+use super::file::{failed, head_of, is_of_series};
+use crate::{
+    exit::{Exit, Failure},
+    output::{data, notice},
+    temporary::Temporary,
+};
+use rustix::fs::{FlockOperation, flock};
+use std::{
+    fs::{self, File, Metadata},
+    io::{self, ErrorKind, IsTerminal, Write},
+    os::{
+        fd::AsFd,
+        unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt},
+    },
+    path::{Path, PathBuf},
+};
+
+/// Bytes that are written between two syncs. One sync of the whole file would hold up those of a member on this disk.
+const STRETCH: u64 = 8 << 20;
+/// As many as Linux follows.
+const LINKS_MAX: usize = 40;
+
+pub enum Target {
+    /// A plain file, which may not exist yet. The path is no symbolic link.
+    File(PathBuf),
+    /// A pipe or a character device.
+    Stream(PathBuf),
+    Stdout,
+}
+
+impl Target {
+    /// Refuses what a backup must not replace.
+    pub fn of(path: &Path) -> Result<Self, Failure> {
+        let wrong = |why: String| Err(Failure::new(Exit::Usage, format!("{} {why}", path.display())));
+        let found = fs::metadata(path).ok();
+        if path.as_os_str() == "-" || found.as_ref().is_some_and(is_stdout) {
+            let advice = "is a terminal, and a backup is binary. Name a file, or redirect the output";
+            return if io::stdout().is_terminal() { wrong(advice.to_owned()) } else { Ok(Self::Stdout) };
+        }
+        let names_directory = path.file_name().is_none() || path.as_os_str().as_encoded_bytes().ends_with(b"/");
+        match found {
+            found if names_directory || found.as_ref().is_some_and(Metadata::is_dir) => {
+                wrong(format!("is a directory. Name a file in it, such as {}", path.join("ios.backup").display()))
+            }
+            Some(found) if found.file_type().is_fifo() || found.file_type().is_char_device() => {
+                Ok(Self::Stream(path.to_owned()))
+            }
+            // An empty file may come from `mktemp`.
+            Some(found) if !found.is_file() || found.len() > 0 && head_of(path).is_none() => {
+                wrong("exists and is not a backup. Choose another name".to_owned())
+            }
+            _ => {
+                let follow = |path: &PathBuf| Some(directory_of(path).join(fs::read_link(path).ok()?));
+                let last = std::iter::successors(Some(path.to_owned()), follow).take(LINKS_MAX).last();
+                let last = last.filter(|last| !last.is_symlink());
+                last.map_or_else(|| wrong("is a loop of symbolic links".to_owned()), |last| Ok(Self::File(last)))
+            }
+        }
+    }
+
+    /// Prints text for the user, without mixing it into the backup.
+    pub fn print(&self, text: &str) -> Result<(), Failure> {
+        if matches!(self, Self::Stdout) {
+            notice(text);
+            return Ok(());
+        }
+        data(format!("{text}\n").as_bytes())
+    }
+}
+
+fn stdout() -> io::Result<File> {
+    io::stdout().as_fd().try_clone_to_owned().map(File::from)
+}
+
+/// Whether standard output goes to this file, as it does for `/dev/stdout`.
+fn is_stdout(file: &Metadata) -> bool {
+    stdout().and_then(|stdout| stdout.metadata()).is_ok_and(|it| (it.dev(), it.ino()) == (file.dev(), file.ino()))
+}
+
+pub fn directory_of(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+/// A backup that is being written. A file is removed unless it is finished.
+pub struct Writer {
+    file: File,
+    /// The target, for errors and for the final rename.
+    path: PathBuf,
+    /// The name until a file is complete. `None` for a stream.
+    unfinished: Option<Temporary>,
+    written: u64,
+}
+
+impl Writer {
+    pub fn open(target: &Target) -> Result<Self, Failure> {
+        let (file, path, unfinished) = match target {
+            Target::Stdout => (stdout(), Path::new("to standard output"), None),
+            Target::Stream(path) => (File::options().write(true).open(path), path.as_path(), None),
+            Target::File(path) => {
+                remove_abandoned(path);
+                let mut name = path.clone().into_os_string();
+                name.push(format!(".{}.part", std::process::id()));
+                let create = |part: &Path| File::options().write(true).create_new(true).mode(0o600).open(part);
+                let (unfinished, file) = Temporary::create(name.into(), create).map_err(failed("make", path))?;
+                // Where locks do not work, `remove_abandoned` gets none either, and removes nothing.
+                if let Err(error) = flock(&file, FlockOperation::NonBlockingLockExclusive) {
+                    tracing::debug!(%error, "the unfinished backup is not locked");
+                }
+                (Ok(file), path.as_path(), Some(unfinished))
+            }
+        };
+        Ok(Self { file: file.map_err(failed("write", path))?, path: path.to_owned(), unfinished, written: 0 })
+    }
+
+    pub fn write(&mut self, bytes: &[u8]) -> Result<(), Failure> {
+        self.file.write_all(bytes).map_err(failed("write", &self.path))?;
+        let before = self.written;
+        self.written += bytes.len() as u64;
+        if self.unfinished.is_some() && before / STRETCH < self.written / STRETCH {
+            self.file.sync_data().map_err(failed("write", &self.path))?;
+            // Nobody reads the file soon, so it need not take the page cache from others.
+            #[cfg(target_os = "linux")]
+            if let Err(error) = rustix::fs::fadvise(&self.file, 0, None, rustix::fs::Advice::DontNeed) {
+                tracing::debug!(%error, "the backup stays in the page cache");
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives a file its name when all of it is durable. Returns the length of the backup.
+    pub fn finish(self) -> Result<u64, Failure> {
+        // Standard output may be a plain file too.
+        if self.file.metadata().is_ok_and(|file| file.is_file()) {
+            self.file.sync_all().map_err(failed("write", &self.path))?;
+        }
+        if let Some(unfinished) = &self.unfinished {
+            fs::rename(unfinished.path(), &self.path).map_err(failed("make", &self.path))?;
+            let directory = directory_of(&self.path);
+            File::open(directory).and_then(|directory| directory.sync_all()).map_err(failed("sync", directory))?;
+        }
+        Ok(self.written)
+    }
+}
+
+/// Removes the unfinished files that killed commands have left of this backup, or of its series. A command that still
+/// runs holds a lock on its file.
+pub fn remove_abandoned(path: &Path) {
+    let is_unfinished = |name: &str| {
+        name.strip_suffix(".part").and_then(|name| name.rsplit_once('.')).is_some_and(|(name, pid)| {
+            pid.parse::<u32>().is_ok() && (path.file_name() == Some(name.as_ref()) || is_of_series(path, name))
+        })
+    };
+    // If the directory cannot be read, writing the backup tells why.
+    for entry in fs::read_dir(directory_of(path)).into_iter().flatten().flatten() {
+        if is_unfinished(&entry.file_name().to_string_lossy())
+            && entry.file_type().is_ok_and(|kind| kind.is_file())
+            && let Ok(file) = File::options().write(true).open(entry.path())
+            && flock(&file, FlockOperation::NonBlockingLockExclusive).is_ok()
+            && let Err(error) = fs::remove_file(entry.path())
+            && error.kind() != ErrorKind::NotFound
+        {
+            notice(format_args!("ios: cannot remove the unfinished backup {}: {error}", entry.path().display()));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_that_is_no_backup_is_not_replaced_and_an_unfinished_one_leaves_nothing() {
+        let root = tempfile::tempdir().unwrap();
+        let path = root.path().join("thesis.tex");
+        fs::write(&path, b"precious").unwrap();
+        assert!(Target::of(&path).err().unwrap().message.contains("is not a backup"));
+        let path = root.path().join("all.ios");
+        let mut writer = Writer::open(&Target::of(&path).unwrap()).unwrap();
+        writer.write(b"half of it").unwrap();
+        remove_abandoned(&path);
+        assert!(!path.exists() && fs::read_dir(root.path()).unwrap().count() == 2, "a running backup keeps its file");
+        drop(writer);
+        assert_eq!(fs::read_dir(root.path()).unwrap().count(), 1);
+    }
+}
