@@ -50,7 +50,10 @@ pub fn run(global: &Global, command: &KvCommand) -> Result<Exit, Failure> {
             lists::list(&mut connection, global, Keys::with_prefix(prefix, b"", &mut Vec::new()), selection)
         }
         KvCommand::Get { .. } => get(&mut connection, global, command),
-        KvCommand::Export { prefix, at } => {
+        KvCommand::Export { etcd: etcd @ Etcd { address: Some(url), .. }, replace, .. } => {
+            etcd::export(&mut connection, global, url, etcd, *replace)
+        }
+        KvCommand::Export { prefix, at, .. } => {
             let prefix = prefix.as_ref().map_or(&b""[..], |prefix| prefix.as_bytes());
             dump::export(&mut connection, global, prefix, *at)
         }

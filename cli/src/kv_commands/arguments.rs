@@ -133,15 +133,25 @@ pub enum KvCommand {
     #[command(subcommand)]
     Lease(LeaseCommand),
     /// Print all keys with their values and leases, as they are at one revision, for `ios import`
+    ///
+    /// With --etcd, all keys and leases are copied to an etcd instead, for the way back. Stop the programs that write
+    /// first. The last line names the option of `etcdutl snapshot restore` that raises the revision of etcd.
     #[command(
-        before_help = "Examples:\n  ios export > backup.jsonl\n  ios export sessions/ | gzip > sessions.jsonl.gz"
+        before_help = "Examples:\n  ios export > backup.jsonl\n  ios export sessions/ | gzip > sessions.jsonl.gz\n  \
+                       ios export --etcd http://10.0.0.7:2379 --replace"
     )]
     Export {
         /// Only keys with this prefix
+        #[arg(conflicts_with = "address")]
         prefix: Option<OsString>,
         /// Print the state as it was at this revision
-        #[arg(long, visible_alias = "rev", value_name = "REVISION")]
+        #[arg(long, visible_alias = "rev", value_name = "REVISION", conflicts_with = "address")]
         at: Option<u64>,
+        #[command(flatten)]
+        etcd: Etcd,
+        /// Overwrite the keys in etcd, and delete those that Ios does not have
+        #[arg(long, requires = "address")]
+        replace: bool,
     },
     /// Write the keys of an export, or copy a running etcd
     ///
@@ -156,6 +166,7 @@ pub enum KvCommand {
                              ios import --etcd http://10.0.0.7:2379")]
     Import {
         /// File to read; standard input if it is - or left out
+        #[arg(conflicts_with = "address")]
         file: Option<PathBuf>,
         #[command(flatten)]
         etcd: Etcd,
@@ -219,11 +230,11 @@ fn lease(text: &str) -> Result<LeaseId, String> {
     text.parse().map_err(|_| "the id of a lease is a hexadecimal number, as `ios lease grant` prints it".to_owned())
 }
 
-/// The etcd that is imported. The options are those of `etcdctl`.
+/// The etcd that is imported, or exported to. The options are those of `etcdctl`.
 #[derive(Args, Clone, Debug)]
 pub struct Etcd {
-    /// Copy the etcd at this address, and follow its changes
-    #[arg(long = "etcd", value_name = "http://HOST:PORT", conflicts_with = "file", value_parser = etcd_url)]
+    /// The address of the etcd, in place of a file
+    #[arg(long = "etcd", value_name = "http://HOST:PORT", value_parser = etcd_url)]
     pub address: Option<String>,
     /// For an https:// address: the certificate of the authority that etcd's certificate is from
     #[arg(long, value_name = "FILE", requires = "address")]

@@ -99,7 +99,8 @@ fn entry(
     Ok(ttl.map(|ttl| export::line(pair, Some(ttl))))
 }
 
-fn ttl_of(connection: &mut Connection, lease: LeaseId) -> Result<Option<Span>, Failure> {
+/// The time to live of a lease, or `None` if it has ended.
+pub(super) fn ttl_of(connection: &mut Connection, lease: LeaseId) -> Result<Option<Span>, Failure> {
     let answer = connection.ask(Access::Read, request(&[Operation::ShowLease { lease, keys: false }]))?;
     if matches!(Reply::decode(&answer.reply), Ok(Reply::Refused(Problem::NoLease(_)))) {
         return Ok(None);
@@ -363,7 +364,7 @@ struct Import<'c> {
 
 impl Import<'_> {
     fn run(&mut self, reader: &mut Reader<'_>, replace: bool) -> Result<(), Failure> {
-        // So no watch, and no holder of a lock, ever sees a revision of the exported store a second time.
+        // So no revision up to that of the export is given out a second time.
         self.send(&request(&[Operation::Raise { revision: reader.head.revision }]))?;
         let prefix = reader.head.prefix.clone();
         let mut end = Vec::new();

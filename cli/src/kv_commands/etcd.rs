@@ -10,8 +10,11 @@
 //! The revisions of Ios begin far above those of etcd, and older ones are compacted. So a client that switches with a
 //! revision of etcd in its memory is told to read again. It cannot take a key for unchanged by mistake.
 
+mod export;
 mod source;
 mod stream;
+
+pub use export::export;
 
 use super::{arguments::Etcd, ask_again, lists::found_in, outcome_of};
 use crate::{

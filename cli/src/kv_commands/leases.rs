@@ -138,16 +138,21 @@ fn next_refresh(sent: Time, refreshed: Option<Span>, now: Time) -> Time {
 }
 
 /// Prints the ids of all leases.
-fn list(connection: &mut Connection, global: &Global) -> Result<Exit, Failure> {
+pub(super) fn all(connection: &mut Connection) -> Result<Vec<LeaseId>, Failure> {
     let (mut ids, mut next) = (Vec::new(), Some(LeaseId::NONE));
     while let Some(from) = next {
         let answer = ask(connection, Operation::Leases { from })?;
         let Outcome::Leases { leases, more } = outcome_of(&answer.reply)? else {
             return Err(Failure::new(Exit::Error, "invalid answer: not a list"));
         };
-        ids.extend(leases.items().map(|lease| lease.to_string()));
+        ids.extend(leases.items());
         next = leases.items().last().filter(|_| more).and_then(|last| last.0.checked_add(1)).map(LeaseId);
     }
+    Ok(ids)
+}
+
+fn list(connection: &mut Connection, global: &Global) -> Result<Exit, Failure> {
+    let ids: Vec<String> = all(connection)?.iter().map(ToString::to_string).collect();
     match global.output.unwrap_or(Format::Simple) {
         Format::Simple => data(ids.iter().map(|id| format!("{id}\n")).collect::<String>().as_bytes())?,
         Format::Json => line(serde_json::json!({"operation": "lease ls", "leases": Value::from(ids)}))?,

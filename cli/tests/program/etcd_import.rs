@@ -2,7 +2,7 @@
 
 use crate::{
     etcd::{self, Process, etcdctl_at, write_certificates},
-    fixture::{Cluster, clean, eventually, is_required, own_address},
+    fixture::{Cluster, IOS, assert_success, clean, eventually, is_required, own_address},
     readme::{lines, transcript},
 };
 use ios_core::time::Span;
@@ -283,6 +283,7 @@ fn the_import_on_the_page_about_moving_is_real() {
     from.ios(&["put", "c", "1"]);
     let [(command, said)] = &transcript(PAGE)[..] else { panic!("there is not one command") };
     let command = command.replace(ADDRESSES[0], &from.etcd_address(0).to_string());
+    let command = command.strip_suffix(" --config ios.toml").expect("it names the cluster of Ios");
     let (notices, answer) = said.split_once("^C\n").expect("Ctrl-C is pressed");
     let (first, last) = notices.trim_end().split_once('\n').expect("there are two notices");
     let mut import = Import::run(&mut to.command(&command.split(' ').skip(1).collect::<Vec<_>>()));
@@ -293,7 +294,7 @@ fn the_import_on_the_page_about_moving_is_real() {
     assert_eq!((ended.code, &*ended.answer), (Some(0), answer));
 }
 
-/// Both commands on the page: from Ios to etcd, and back with a prefix. Without etcd, another cluster takes its place.
+/// Both commands on the page: to Ios with a prefix, and to etcd. Without etcd, another cluster takes its place.
 #[test]
 fn etcdctl_mirrors_in_both_directions() {
     if !etcd::is_installed() {
@@ -307,9 +308,9 @@ fn etcdctl_mirrors_in_both_directions() {
         let found = etcdctl_at(address, &["get", key, "--print-value-only"]).output().unwrap();
         String::from_utf8(found.stdout).unwrap()
     };
-    let commands = lines(PAGE, "sh");
+    let commands: Vec<&str> = lines(PAGE, "sh").into_iter().filter(|line| line.contains("make-mirror")).collect();
     assert_eq!(commands.len(), 2);
-    for (command, [from, to]) in commands.iter().zip([[&ios, &etcd], [&etcd, &ios]]) {
+    for (command, [from, to]) in commands.iter().zip([[&etcd, &ios], [&ios, &etcd]]) {
         let put = |key, value| assert!(etcdctl_at(from, &["put", key, value]).output().unwrap().status.success());
         put("config/a", from);
         let command = command.replace(ADDRESSES[0], &etcd).replace(ADDRESSES[1], &ios);
@@ -322,4 +323,75 @@ fn etcdctl_mirrors_in_both_directions() {
         assert!(etcdctl_at(from, &["del", "config/b"]).output().unwrap().status.success());
         eventually("a deletion is copied", || value(to, "config/b").is_empty());
     }
+}
+
+/// A line of a page, run by a shell in the directory of a cluster, without any `IOS_` variable.
+fn shell(cluster: &Cluster, line: &str) -> Command {
+    let mut shell = Command::new("bash");
+    clean(&mut shell);
+    let path = format!("{}:{}", Path::new(IOS).parent().unwrap().display(), std::env::var("PATH").unwrap());
+    shell.env("PATH", path).current_dir(cluster.root.path()).args(["-c", &format!("exec {line}")]);
+    shell
+}
+
+#[test]
+fn the_import_on_the_page_about_kubernetes_is_real() {
+    if !etcd::is_installed() {
+        return;
+    }
+    let to = cluster();
+    let Some(etcd) = Etcd::start_with_tls(own_address(), to.root.path()) else { return };
+    etcd.ask(&["put", "/registry/a", "1"]);
+    let line = include_str!("../../../docs/kubernetes.md").lines().find(|line| line.starts_with("ios import")).unwrap();
+    let line = line.replace("https://127.0.0.1:2379", &etcd.url).replace("/etc/ios/ios.toml", "../ios.toml");
+    let line = line.replace("etcd/ca.crt", "../ca").replace("apiserver-etcd-client.crt", "../cert");
+    let line = line.replace("apiserver-etcd-client.key", "../key");
+    let mut import = Import::run(shell(&to, &line).current_dir(to.data(0)));
+    import.expect("1 keys are copied");
+    assert_eq!((import.end().code, &*to.ios(&["ls"])), (Some(0), "/registry/a, 1\n"));
+}
+
+#[test]
+fn after_the_way_back_etcd_has_all_keys_and_leases_at_higher_revisions() {
+    if !etcd::is_installed() {
+        return;
+    }
+    let (ios, address) = (cluster(), own_address());
+    let Some(etcd) = Etcd::start(address, ios.root.path()) else { return };
+    for key in ["a-deleted", "changed", "same", "z-deleted"] {
+        etcd.ask(&["put", key, "1"]);
+    }
+    let mut import = Import::start(&ios, &etcd.url, &[]);
+    import.expect("4 keys are copied");
+    assert_eq!(import.end().code, Some(0));
+    let lease = ios.ios(&["lease", "grant", "600s"]).trim().to_owned();
+    ios.ios(&["put", "leased", "1", "--lease", &lease]);
+    ios.ios(&["txn", "delete a-deleted; put changed 2; delete z-deleted"]);
+    let last = revision(&ios);
+    let refused = ios.command(&["export", "--etcd", &etcd.url]).output().unwrap();
+    assert!(refused.status.code() == Some(4) && String::from_utf8_lossy(&refused.stderr).contains("add --replace"));
+
+    let steps = PAGE.split_once("## The way back").unwrap().1.split("```sh\n").skip(1).take(2);
+    let steps: Vec<&str> = steps.flat_map(|block| block.split_once("   ```").unwrap().0.lines()).collect();
+    let [export, save, move_away, restore] = steps[..] else { panic!("other commands: {steps:?}") };
+    let run = |line: &str| {
+        let line = line.replace("10.0.0.7", &address.to_string()).replace("/var/lib/etcd", "etcd");
+        let output = shell(&ios, &line).output().unwrap();
+        assert_success(&output);
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let exported = run(export);
+    let number = exported.split_whitespace().rev().nth(1).unwrap();
+    run(save);
+    drop(etcd);
+    run(move_away);
+    run(&restore.replace(" N ", &format!(" {number} ")));
+
+    let etcd = Etcd::start(address, ios.root.path()).expect("it was there before");
+    assert_eq!(etcd.ask(&["get", "", "--prefix"]), "changed\n2\nleased\n1\nsame\n1\n");
+    assert!(etcd.ask(&["lease", "timetolive", &lease, "--keys"]).contains("[leased]"));
+    let written: serde_json::Value = serde_json::from_str(&etcd.ask(&["put", "new", "1", "-w", "json"])).unwrap();
+    assert!(written["header"]["revision"].as_u64().unwrap() > last);
+    let resumed = etcd.ask(&["watch", "new", "--rev", &(last + 1).to_string()]);
+    assert!(resumed.contains("compacted"), "{resumed}");
 }

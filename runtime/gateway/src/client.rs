@@ -62,6 +62,11 @@ impl CallError {
         Self::new(Code::OutOfRange, COMPACTED.text)
     }
 
+    /// Whether the server is unavailable, whatever the request was.
+    pub fn is_lost(&self) -> bool {
+        self.code == Code::Unavailable as i32
+    }
+
     /// Whether a shorter reply would have been accepted.
     pub fn is_too_long(&self) -> bool {
         self.code == Self::TOO_LONG

@@ -1,4 +1,4 @@
-//! The etcd that is imported: one connection, and the few calls that an import needs. All of them only read.
+//! One connection to an etcd, and the few calls that an import or an export needs.
 
 use super::stream::{Stream, Tls};
 use ios_core::{
@@ -106,6 +106,22 @@ impl Source {
             }
         }
         Ok(ttls)
+    }
+
+    /// Calls a method with each request, several at a time. Returns whether each has succeeded.
+    pub fn call_all(&mut self, path: &str, requests: &[impl Message]) -> Result<Vec<Result<(), CallError>>, CallError> {
+        let mut results = Vec::new();
+        for some in requests.chunks(CALLS_MAX) {
+            let calls: Vec<Call> = some.iter().map(|request| self.open(path, request)).collect::<Result<_, _>>()?;
+            for call in calls {
+                match self.reply(call) {
+                    // Each further call would wait for the timeout too.
+                    Err(error) if error.is_lost() => return Err(error),
+                    result => results.push(result),
+                }
+            }
+        }
+        Ok(results)
     }
 
     /// Watches all keys, in place of an earlier watch.

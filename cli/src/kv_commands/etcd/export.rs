@@ -1,0 +1,167 @@
+//! `ios export --etcd`: copies the store to an etcd, with its leases, for the way back.
+//!
+//! Both stores are compared key by key, and the differences are written, until a comparison finds none. The protocol of
+//! etcd cannot raise its revision, so the command ends with the option of `etcdutl` that does.
+
+use super::{
+    COMPARISONS_MAX, QUIET, Stop, after,
+    source::{FIRST, Source},
+    stream,
+};
+use crate::{
+    arguments::Global,
+    connection::Connection,
+    exit::{Exit, Failure},
+    kv_commands::{
+        arguments::Etcd,
+        dump::ttl_of,
+        leases,
+        lists::{Pages, found_in},
+    },
+    output::line,
+};
+use bytes::Bytes;
+use ios_core::{
+    ids::{LeaseId, Revision},
+    service::store::Part,
+};
+use ios_gateway::messages::{
+    etcdserverpb::{DeleteRangeRequest, LeaseGrantRequest, PutRequest},
+    mvccpb::KeyValue,
+};
+use std::collections::{BTreeSet, VecDeque};
+
+/// Revisions of etcd continue so far above the last one that was copied. Ios still counts while its leases end.
+const MARGIN: u64 = 1_000_000_000;
+
+/// Makes the etcd at `url` equal to Ios.
+pub fn export(
+    connection: &mut Connection,
+    global: &Global,
+    url: &str,
+    etcd: &Etcd,
+    replace: bool,
+) -> Result<Exit, Failure> {
+    let failure = |error| Stop::from(error).failure();
+    let mut etcd = Source::connect(url, &stream::tls(url, etcd)?, global.timeout).map_err(failure)?;
+    if !replace && !etcd.page(&FIRST, 0).map_err(failure)?.0.is_empty() {
+        let why = "nothing was written: etcd has keys; to overwrite them, and delete those that Ios does not have, add \
+                   --replace";
+        return Err(Failure::new(Exit::NotDone, why));
+    }
+    let Compared { revision, keys, .. } = Export { connection, etcd }.copy().map_err(|stop| {
+        let Failure { exit, message, .. } = stop.failure();
+        Failure::new(exit, format!("{message}; to go on from here, repeat the command with --replace"))
+    })?;
+    line(format_args!(
+        "both stores have the same {keys} keys, as of revision {revision} of Ios\n\
+         before programs use etcd, restore it from its own snapshot with: --bump-revision {} --mark-compacted",
+        revision.0 + MARGIN
+    ))?;
+    Ok(Exit::Ok)
+}
+
+struct Export<'c> {
+    connection: &'c mut Connection,
+    etcd: Source,
+}
+
+struct Compared {
+    /// The revision of Ios.
+    revision: Revision,
+    keys: u64,
+    /// Whether a difference shows that somebody writes. The end of a lease does not.
+    has_changed: bool,
+}
+
+/// The keys of etcd that are not compared yet.
+struct Remaining {
+    page: VecDeque<KeyValue>,
+    /// The first key after `page`. `None` at the end.
+    next: Option<Bytes>,
+}
+
+impl Export<'_> {
+    /// Copies until nothing has changed since the copy before.
+    fn copy(&mut self) -> Result<Compared, Stop> {
+        self.compare()?;
+        for _ in 0..COMPARISONS_MAX {
+            let end = self.etcd.now() + QUIET;
+            self.etcd.wait(end)?;
+            let compared = self.compare()?;
+            if !compared.has_changed {
+                // Leases without keys have owners too.
+                let leases = leases::all(self.connection).map_err(Stop::Failed)?;
+                self.grant(leases.into_iter().collect())?;
+                return Ok(compared);
+            }
+        }
+        Err(Stop::Failed(Failure::new(Exit::NotDone, "not safe to switch: programs still write to Ios or to etcd")))
+    }
+
+    /// Makes etcd equal to Ios as it is now.
+    fn compare(&mut self) -> Result<Compared, Stop> {
+        let mut pages = Pages::new(b"", None, None, Part::Entries).map_err(Stop::Failed)?;
+        let mut theirs = Remaining { page: VecDeque::new(), next: Some(FIRST) };
+        let (mut keys, mut has_changed) = (0, false);
+        while let Some(reply) = pages.next(self.connection).map_err(Stop::Failed)? {
+            let mut puts = Vec::new();
+            for pair in found_in(&reply).map_err(Stop::Failed)?.pairs.items() {
+                keys += 1;
+                has_changed |= self.delete_before(&mut theirs, Some(pair.key))?;
+                let lease = pair.marks.lease.0.cast_signed();
+                let old = theirs.page.pop_front_if(|old| old.key == pair.key);
+                if old.is_none_or(|old| old.value != pair.value || old.lease != lease) {
+                    let (key, value) = (reply.slice_ref(pair.key), reply.slice_ref(pair.value));
+                    puts.push(PutRequest { key, value, lease, ..Default::default() });
+                }
+            }
+            let lease_of = |put: &PutRequest| LeaseId(put.lease.cast_unsigned());
+            let ended = self.grant(puts.iter().map(lease_of).filter(|lease| *lease != LeaseId::NONE).collect())?;
+            puts.retain(|put| !ended.contains(&lease_of(put)));
+            has_changed |= !puts.is_empty();
+            for (put, result) in puts.iter().zip(self.etcd.call_all("/etcdserverpb.KV/Put", &puts)?) {
+                result.map_err(|error| {
+                    let key: String = String::from_utf8_lossy(&put.key).chars().take(200).collect();
+                    Stop::Failed(Failure::new(Exit::NotDone, format!("{key:?} cannot be copied: etcd: {error}")))
+                })?;
+            }
+        }
+        has_changed |= self.delete_before(&mut theirs, None)?;
+        Ok(Compared { revision: pages.revision, keys, has_changed })
+    }
+
+    /// Deletes the remaining keys before `end`, or all. Returns whether one of them had no lease.
+    fn delete_before(&mut self, theirs: &mut Remaining, end: Option<&[u8]>) -> Result<bool, Stop> {
+        let mut has_changed = false;
+        loop {
+            let mut deletes = Vec::new();
+            while let Some(old) = theirs.page.pop_front_if(|old| end.is_none_or(|end| old.key < *end)) {
+                has_changed |= old.lease == 0;
+                deletes.push(DeleteRangeRequest { key: old.key, ..Default::default() });
+            }
+            self.etcd.call_all("/etcdserverpb.KV/DeleteRange", &deletes)?.into_iter().try_for_each(|result| result)?;
+            let Some(from) = theirs.next.take_if(|_| theirs.page.is_empty()) else { return Ok(has_changed) };
+            let (page, more) = self.etcd.page(&from, 0)?;
+            theirs.next = page.last().filter(|_| more).map(|last| after(&last.key));
+            theirs.page = page.into();
+        }
+    }
+
+    /// Creates these leases in etcd with the same ids, unless they exist. Returns those that have ended in Ios.
+    fn grant(&mut self, leases: BTreeSet<LeaseId>) -> Result<BTreeSet<LeaseId>, Stop> {
+        let (mut grants, mut ended) = (Vec::new(), BTreeSet::new());
+        for lease in leases {
+            match ttl_of(self.connection, lease).map_err(Stop::Failed)? {
+                Some(ttl) => {
+                    let ttl = ttl.0.div_ceil(1_000_000_000).cast_signed();
+                    grants.push(LeaseGrantRequest { id: lease.0.cast_signed(), ttl });
+                }
+                None => drop(ended.insert(lease)),
+            }
+        }
+        let results = self.etcd.call_all("/etcdserverpb.Lease/LeaseGrant", &grants)?;
+        let mut errors = results.into_iter().filter_map(Result::err);
+        errors.find(|error| !error.text.contains("lease already exists")).map_or(Ok(ended), |error| Err(error.into()))
+    }
+}
