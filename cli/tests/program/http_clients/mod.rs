@@ -158,6 +158,11 @@ fn check_clients(has_client_ca: bool) {
             assert_eq!(client.ask("DELETE", path, "").status, 200);
         }
     }
+    let long = cluster.root.path().join("long");
+    fs::write(&long, vec![0; 9 << 20]).unwrap();
+    for curl in clients.iter().filter(|client| client.program[0] == "curl") {
+        assert_eq!(curl.ask("PUT", "/keys/long", &format!("@{}", long.display())).status, 413, "{curl:?}");
+    }
     if is_wanted("IOS_PROMTOOL_REQUIRED") {
         check_prometheus(&cluster, &files);
     }

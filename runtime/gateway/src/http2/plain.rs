@@ -14,11 +14,17 @@ use http::{
 };
 use std::task::{Context, Poll};
 
+/// A body that is too long is read up to this length before it is refused. A response in the middle of a body ends with
+/// a reset of the stream, and then curl reports that in place of the response.
+const DISCARDED_MAX: usize = 64 << 20;
+
 pub(super) struct Stream {
     /// The request with as much of its body as has arrived, until it is served.
     request: Option<Request<Vec<u8>>>,
     /// `None` after the end of the request's body.
     body: Option<RecvStream>,
+    /// Bytes of the body that have arrived.
+    received: usize,
     /// The response has no body, because the method is HEAD.
     is_head: bool,
     /// The driver answers the request, so it is no call.
@@ -43,6 +49,7 @@ impl Stream {
             is_head: head.method == Method::HEAD,
             request: Some(Request::from_parts(head, Vec::new())),
             body: Some(body),
+            received: 0,
             is_for_driver: false,
             exchange: Exchange::default(),
             respond,
@@ -59,15 +66,19 @@ impl Stream {
                 Poll::Ready(Some(Ok(data))) => {
                     // An error means that the stream has ended, which the next poll reports.
                     let _ = body.flow_control().release_capacity(data.len());
-                    if request.body().len() + data.len() > BODY_MAX {
-                        (self.body, self.request) = (None, None);
-                        return self.exchange.refuse_long_body();
+                    self.received += data.len();
+                    if self.received <= BODY_MAX {
+                        request.body_mut().extend_from_slice(&data);
+                    } else if self.received > DISCARDED_MAX {
+                        self.body = None;
                     }
-                    request.body_mut().extend_from_slice(&data);
                 }
                 Poll::Ready(Some(Err(_))) => return self.cancel(stream, events),
                 Poll::Ready(None) => self.body = None,
             }
+        }
+        if self.received > BODY_MAX && self.request.take().is_some() {
+            self.exchange.refuse_long_body();
         }
         // A request that is cancelled before it is served must have no effect: a part of its body may be missing.
         if (has_resets || self.request.is_some()) && self.is_reset(context) {
