@@ -5,10 +5,11 @@
 
 use super::{
     End, Fence, Recipe, RecipeInput, RecipeOutput, Report,
+    place::name_in_use,
     requests::{Answer, PATIENCE, READ, Requests, Turn, Watcher, unexpected},
 };
 use crate::{
-    ids::Revision,
+    ids::{LeaseId, Revision},
     service::store::{self, By, Keys, Operation, Order, Range, Watch, codec::encode_list},
     time::Time,
 };
@@ -58,6 +59,10 @@ impl Observer {
         let failure = match answer {
             Answer::Failed { .. } => return,
             Answer::Done(revision, store::Outcome::Found(found)) => {
+                if let Some(pair) = found.first().filter(|pair| pair.marks.lease == LeaseId::NONE) {
+                    let name = &self.prefix[..self.prefix.len() - 1];
+                    return self.end(turn, End::Failed(name_in_use(name, pair.key)));
+                }
                 let leader = found.first().map(|pair| Leader {
                     fence: Fence { key: Bytes::copy_from_slice(pair.key), token: pair.marks.created },
                     value: Bytes::copy_from_slice(pair.value),

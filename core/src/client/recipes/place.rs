@@ -3,6 +3,9 @@
 //! Each participant puts a key `NAME/<its lease in hexadecimal>` with its lease. The keys with the lowest create
 //! revisions hold the permits: one for a lock or an election. This is the layout of etcd's own locks and elections.
 //!
+//! With N permits and N above 1, the key ends in `-of-N`. A participant never holds a permit behind a key with another
+//! number. It fails if the oldest key has another number, and otherwise waits for the one that is wrong to leave.
+//!
 //! With N permits, a participant waits until one of the N keys next ahead of it is deleted. While all of them exist, it
 //! cannot be its turn. So a release wakes at most N others, and for a lock that is the next in the queue. A deletion
 //! does not prove that it is this participant's turn: the other one may only have given up, and this one's own key may
@@ -33,6 +36,10 @@ use bytes::Bytes;
 
 /// Maximum number of permits of a semaphore. Each read of the queue returns as many keys.
 pub const PERMITS_MAX: u32 = 1000;
+/// How many keys of the queue are read to find the oldest one, after participants have disagreed about the permits.
+const DISPUTED_QUEUE_MAX: u32 = 4 * PERMITS_MAX;
+/// Separates the lease from the number of permits in the key of a semaphore.
+const OF: &str = "-of-";
 
 /// The lock, election or semaphore that a claim takes part in.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -57,6 +64,27 @@ impl Target {
     pub fn semaphore(name: impl Into<Bytes>, permits: u32) -> Self {
         Self { permits, ..Self::lock(name) }
     }
+
+    fn key(&self, lease: LeaseId) -> Vec<u8> {
+        let permits = if self.permits == 1 { String::new() } else { format!("{OF}{}", self.permits) };
+        [&self.name[..], format!("/{lease}{permits}").as_bytes()].concat()
+    }
+
+    /// The number of permits in a participant's key, if that is not this target's. Other keys have none.
+    fn other_permits(&self, key: &[u8]) -> Option<u32> {
+        let rest = str::from_utf8(key.get(self.name.len() + 1..)?).ok()?;
+        let (lease, permits) = rest.split_once(OF).unwrap_or((rest, "1"));
+        u64::from_str_radix(lease, 16).ok()?;
+        permits.parse().ok().filter(|permits| *permits != self.permits)
+    }
+}
+
+/// The error for a key without a lease below `NAME/`. It is somebody's data, so the advice leaves it alone.
+pub(super) fn name_in_use(name: &[u8], key: &[u8]) -> String {
+    let (name, key) = (name.escape_ascii(), key.escape_ascii());
+    format!(
+        "the keys below \"{name}/\" hold other data: \"{key}\" has no lease. Use another name, such as \"{name}.lock\""
+    )
 }
 
 /// Proof of a place in the queue: the participant's key still exists, and was not created again.
@@ -95,6 +123,8 @@ pub(super) struct Place {
     watcher: Watcher,
     /// The keys that are watched for deletion: those just ahead, or the claim's own key once it is held.
     watched: Vec<Bytes>,
+    /// A key ahead had another number of permits.
+    is_disputed: bool,
 }
 
 /// The participant's key, which existed when the queue was last read.
@@ -139,7 +169,7 @@ impl Place {
     pub fn new(target: Target) -> Self {
         let asked = (Task::Enter, Bytes::new());
         let (requests, watcher) = (Requests::new(1), Watcher::default());
-        Self { target, lease: None, requests, asked, own: None, watcher, watched: Vec::new() }
+        Self { target, lease: None, requests, asked, own: None, watcher, watched: Vec::new(), is_disputed: false }
     }
 
     /// Replaces the value of the key, as soon as its turn has come.
@@ -208,7 +238,7 @@ impl Place {
         let mut end = Vec::new();
         let queue = Range {
             order: Order { by: By::Created, descending: true },
-            limit: self.target.permits + 1,
+            limit: if self.is_disputed { DISPUTED_QUEUE_MAX } else { self.target.permits + 1 },
             part: Part::Keys,
             ..Range::new(Keys::with_prefix(&prefix, b"", &mut end))
         };
@@ -229,7 +259,7 @@ impl Place {
             }
             None => {
                 let lease = self.lease.expect("no task without a lease");
-                let key = [&prefix[..], lease.to_string().as_bytes()].concat();
+                let key = self.target.key(lease);
                 let put = Put { key: &key, value, lease: Attach::To(lease), previous: false };
                 let transaction = Transaction::default().when(Compare::absent(&key)).then(Operation::Put(put));
                 let transaction = transaction.then(Operation::Range(queue)).otherwise(Operation::get(&key));
@@ -327,14 +357,27 @@ impl Place {
             return Ok(());
         }
         if let Some(pair) = queue.pairs.items().find(|pair| pair.marks.lease == LeaseId::NONE) {
-            let (key, name) = (pair.key.escape_ascii(), self.target.name.escape_ascii());
+            return Err(Obstacle::Failure(name_in_use(&self.target.name, pair.key)));
+        }
+        let is_disputed = queue.pairs.items().any(|pair| self.target.other_permits(pair.key).is_some());
+        if is_disputed && queue.more && !self.is_disputed {
+            // The queue stays stale, and is read again up to its oldest key.
+            self.is_disputed = true;
+            return Ok(());
+        }
+        self.is_disputed = is_disputed;
+        let oldest = queue.pairs.items().last().expect("the own key is there");
+        if let Some(other) = self.target.other_permits(oldest.key) {
+            let (key, own) = (oldest.key.escape_ascii(), self.target.permits);
             return Err(Obstacle::Failure(format!(
-                "\"{key}\" has no lease, so it would block \"{name}\" for ever; delete that key"
+                "the number of permits is {other} for the holder \"{key}\", but {own} here. \
+                 Use the same number, or another name"
             )));
         }
-        let own = self.own.as_mut().expect("it was found");
-        let mut ahead = queue.pairs.items().skip(1).map(|pair| Bytes::copy_from_slice(pair.key)).collect::<Vec<_>>();
-        own.has_turn = ahead.len() < self.target.permits as usize;
+        let (own, permits) = (self.own.as_mut().expect("it was found"), self.target.permits as usize);
+        let ahead = queue.pairs.items().skip(1).take(permits);
+        let mut ahead = ahead.map(|pair| Bytes::copy_from_slice(pair.key)).collect::<Vec<_>>();
+        own.has_turn = ahead.len() < permits && !is_disputed;
         own.is_stale = false;
         if own.has_turn {
             ahead = vec![own.fence.key.clone()];

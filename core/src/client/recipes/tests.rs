@@ -379,7 +379,7 @@ fn a_key_without_a_lease_is_an_error_that_names_it() {
         > a gets an answer
           Write until 5s: if lock/3384a675465206d8 has Version(0) then put lock/3384a675465206d8=, read 2 of lock/..lock0 else read lock/3384a675465206d8
         > a gets an answer
-          Ended(Failed("\"lock/forgotten\" has no lease, so it would block \"lock\" for ever; delete that key"))
+          Ended(Failed("the keys below \"lock/\" hold other data: \"lock/forgotten\" has no lease. Use another name, such as \"lock.lock\""))
           Write until 5s: revoke
         > a gets an answer
           finished
@@ -462,10 +462,35 @@ fn a_semaphore_admits_as_many_as_it_has_permits() {
           Read(Leader) until 5s: read 3 of pool/..pool0
         > c gets an answer
           end the watch
-          watch pool/4fbd65da0dde74ae from 7
+          watch pool/4fbd65da0dde74ae-of-2 from 7
           held until 8910ms with token 4
         > d gets 0 events
     "#]]);
+}
+
+#[test]
+fn a_claim_with_other_permits_than_the_holders_fails() {
+    for (held, asked) in [(1, 5), (5, 1), (5, 2), (2, 5)] {
+        let mut rig = Rig::new();
+        for seed in 0..3 {
+            rig.start(claim(Some(Target::semaphore("pool", held)), seed)).settle(seed as usize);
+        }
+        rig.clear().start(claim(Some(Target::semaphore("pool", asked)), 3)).settle(3);
+        assert!(rig.script.contains(&format!("the number of permits is {held} for the holder")), "{}", rig.script);
+        assert!(!rig.script.contains("held until"), "{}", rig.script);
+        assert_eq!(rig.keys().len(), 3);
+    }
+}
+
+#[test]
+fn a_claim_behind_one_with_wrong_permits_waits_until_that_has_left() {
+    let mut rig = Rig::new();
+    rig.start(claim(Some(Target::semaphore("pool", 3)), 1)).settle(0);
+    rig.start(claim(Some(Target::lock("pool")), 2)).answer(1).answer(1);
+    rig.clear().start(claim(Some(Target::semaphore("pool", 3)), 3)).settle(2);
+    assert!(rig.script.contains("Waiting") && !rig.script.contains("held until"), "{}", rig.script);
+    rig.settle(1).clear().events(2).settle(2);
+    assert!(rig.script.contains("held until"), "{}", rig.script);
 }
 
 #[test]
