@@ -10,6 +10,7 @@ use crate::{
         overload::BenchOverload,
     },
     chaos::arguments::Chaos,
+    children::InternalCommand,
     claims::arguments::ClaimCommand,
     cluster::Cluster,
     config::{check_address, command::Config},
@@ -23,7 +24,14 @@ use clap::{
     parser::ValueSource,
 };
 use clap_complete::Shell;
-use ios_core::{ids::NodeId, message::ReadMode, spelling::nearest, time::Span, units};
+use ios_core::{
+    ids::NodeId,
+    message::ReadMode,
+    service::store::{TTL_MAX, TTL_MIN},
+    spelling::nearest,
+    time::Span,
+    units,
+};
 use runtime::disk::Persistence;
 use std::{ffi::OsString, path::PathBuf};
 
@@ -49,9 +57,12 @@ Exit codes:
    5  outcome unknown: the operation may have taken effect
    6  no member answers, or there is no quorum
    8  unhealthy
-  `ios lock`, `ios elect` and `ios semaphore` exit like their command, or with:
-   9  not obtained in time
-  10  lost while the command ran
+  `ios lock`, `ios elect`, `ios semaphore` and `ios register` exit like their command, or also with:
+   9  not obtained, because others hold it
+  10  the command was interrupted, because the lock could not be kept
+  13  a process of the command cannot be killed
+ 126  the command cannot be run
+ 127  the command was not found
   `ios serve` also exits with:
   10  disk failure
   11  internal error
@@ -227,6 +238,8 @@ pub enum Command {
     Kv(KvCommand),
     #[command(flatten)]
     Claim(ClaimCommand),
+    #[command(flatten)]
+    Internal(InternalCommand),
     /// Show the state and the first problem of every member
     #[command(before_help = "Examples:\n  ios status\n  ios status -o wide\n  \
                              ios status --endpoints 10.0.0.1:7200    one member is enough")]
@@ -523,6 +536,13 @@ pub fn span(text: &str) -> Result<Span, String> {
         Span::ZERO => Err("must be longer than zero".to_owned()),
         span => Ok(span),
     }
+}
+
+/// Parses the time to live of a lease. The store would change one that is out of its bounds in silence.
+pub fn ttl(text: &str) -> Result<Span, String> {
+    Some(span(text)?)
+        .filter(|ttl| (TTL_MIN..=TTL_MAX).contains(ttl))
+        .ok_or(format!("must be from {TTL_MIN} to 100 years"))
 }
 
 /// Parses an option that counts whole units of time, such as `--seconds`. It takes a duration too.

@@ -27,7 +27,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(100);
 /// Longest wait for a member to answer on a default port.
 const MEMBER_TIMEOUT: Span = Span::millis(250);
 /// Longest wait for the end of a session. A session that is not closed expires.
-const CLOSE_TIMEOUT: Span = Span::millis(200);
+pub const CLOSE_TIMEOUT: Span = Span::millis(200);
 
 impl From<ConfigError> for Failure {
     fn from(error: ConfigError) -> Self {

@@ -27,7 +27,7 @@ pub enum Exit {
     Unreachable = 6,
     /// The cluster answers, but has a problem.
     Unhealthy = 8,
-    /// A lock was not obtained in time.
+    /// A lock was not obtained, because others hold it.
     NotObtained = 9,
     /// A member stopped because its disk failed.
     Disk = 10,
@@ -35,6 +35,11 @@ pub enum Exit {
     Invariant = 11,
     /// A member stopped because its state differs from that of other members.
     Divergence = 12,
+    /// A process of the user's command is still there after SIGKILL.
+    StillRunning = 13,
+    /// The user's command cannot be started. This code and the next are those of shells.
+    CannotRun = 126,
+    CommandNotFound = 127,
 }
 
 impl From<Exit> for ExitCode {
@@ -101,6 +106,15 @@ impl Failure {
         };
         let exit = if nobody_decided { Exit::Unreachable } else { Exit::NotDone };
         Self::new(exit, format!("not done: {why}"))
+    }
+
+    /// The error of a request that only prepares an operation, such as the grant of its lease. Even if its own outcome
+    /// is unknown, the operation is not done.
+    pub fn of_preparation(self) -> Self {
+        match self.exit {
+            Exit::Unknown => Self::new(Exit::Unreachable, "not done: the cluster did not answer in time"),
+            _ => self,
+        }
     }
 
     /// An operation that may have taken effect.

@@ -258,7 +258,7 @@ fn found<'a>(command: &KvCommand, outcome: &Outcome<'a>) -> Option<Found<'a>> {
 }
 
 /// Decodes the reply to a single operation.
-fn outcome_of(reply: &[u8]) -> Result<Outcome<'_>, Failure> {
+pub fn outcome_of(reply: &[u8]) -> Result<Outcome<'_>, Failure> {
     let mut outcomes = outcomes_of(reply)?;
     if outcomes.len() != 1 {
         let why = format!("invalid answer: {} outcomes for one operation", outcomes.len());

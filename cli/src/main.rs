@@ -9,6 +9,8 @@ mod backup;
 mod nonblocking_output;
 mod serve;
 mod member_process;
+mod children;
+mod signals;
 mod shell_commands;
 mod temp_dir;
 mod temporary;
@@ -110,5 +112,6 @@ fn run(Arguments { global, command, .. }: Arguments) -> Result<Exit, Failure> {
         }
         Command::Kv(command) => kv_commands::run(&global, &command),
         Command::Claim(command) => claims::run(&global, &command),
+        Command::Internal(command) => children::run(&command),
     }
 }

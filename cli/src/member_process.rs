@@ -3,7 +3,7 @@
 //! A child stops when its parent ends, even by a crash: its standard input is a pipe from the parent, and `ios serve
 //! --until-eof` stops at its end.
 
-use crate::exit::Failure;
+use crate::{children::program, exit::Failure};
 use std::{
     ffi::OsString,
     fs::File,
@@ -33,8 +33,7 @@ pub fn start(start: StartOptions<'_>) -> Result<Child, Failure> {
     let StartOptions { id, config, data, log, level, options, own_process_group, environment } = start;
     let file = File::options().create(true).append(true).open(log);
     let file = file.map_err(|error| Failure::system(&format!("write {}", log.display()), error))?;
-    let program = std::env::current_exe().map_err(|error| Failure::system("find this program", error))?;
-    let mut command = Command::new(program);
+    let mut command = Command::new(program::own_path()?);
     command.args(["serve", "--until-eof", "--id", &id.to_string(), "--log", level]);
     command.args(options);
     command.arg("--config").arg(config).arg("--data").arg(data);

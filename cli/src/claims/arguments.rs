@@ -1,6 +1,6 @@
 //! The commands for locks, elections and semaphores, and their options.
 
-use crate::arguments::span;
+use crate::arguments::{span_or_zero, ttl};
 use clap::{Args, Subcommand, value_parser};
 use ios_core::{client::recipes::PERMITS_MAX, time::Span};
 use std::ffi::OsString;
@@ -9,12 +9,18 @@ use std::ffi::OsString;
 pub enum ClaimCommand {
     /// Run a command while holding a lock
     ///
-    /// The command is killed when the lock is lost, even if this program is stopped or killed. IOS_LOCK_TOKEN grows
-    /// with each holder, and IOS_LOCK_KEY exists as long as the lock is held. `etcdctl lock` takes the same locks.
-    #[command(before_help = "Examples:\n  ios lock backup -- ./backup.sh\n  ios lock backup --wait 30s -- ./backup.sh")]
+    /// The command and all its descendants end before the lock is released or can expire, even if this program is
+    /// stopped or killed. IOS_LOCK_TOKEN grows with each holder, and IOS_LOCK_KEY exists as long as the lock is held.
+    /// `etcdctl lock` takes the same locks.
+    #[command(before_help = "Examples:\n  ios lock backup -- ./backup.sh\n  ios lock backup --try -- ./backup.sh\n  \
+                             ios lock backup --once-per 1d -- ./backup.sh")]
     Lock {
         /// Name of the lock
         name: OsString,
+        /// Skip the command, with exit code 3, if a run on any host has begun within this time and has succeeded. The
+        /// period ends a tenth early, at most 10 minutes, so that the next start by cron is not skipped
+        #[arg(long, value_name = "TIME", value_parser = ttl)]
+        once_per: Option<Span>,
         #[command(flatten)]
         run: Run,
     },
@@ -33,7 +39,7 @@ pub enum ClaimCommand {
     Semaphore {
         /// Name of the semaphore
         name: OsString,
-        /// How many may hold it at a time. Give the same number everywhere
+        /// How many may hold it at a time. Another number than that of the present holders is an error
         #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..=i64::from(PERMITS_MAX)))]
         permits: u32,
         #[command(flatten)]
@@ -48,23 +54,42 @@ pub enum ClaimCommand {
         #[arg(long)]
         watch: bool,
     },
-    /// Used by `ios lock`
-    #[command(hide = true)]
-    Guard {
-        pipe: u32,
-        #[arg(last = true, required = true)]
-        command: Vec<OsString>,
-    },
+    /// Keep a key in the store while a command runs
+    ///
+    /// The command starts when the key is written, and the key is deleted when the command ends. During an outage the
+    /// command runs on. A key that has expired or was deleted is written again.
+    #[command(before_help = "Example:\n  ios register services/web/$(hostname) 10.0.0.1:8000 -- ./web-server")]
+    Register(Register),
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct Register {
+    /// Key to write. It must not exist without a lease
+    pub key: OsString,
+    /// Value to write
+    pub value: OsString,
+    /// The key of a client that disappears stays for this long
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = ttl)]
+    pub ttl: Span,
+    /// The command and its arguments
+    #[arg(last = true, required = true, value_name = "COMMAND")]
+    pub command: Vec<OsString>,
 }
 
 #[derive(Args, Clone, Debug)]
 pub struct Run {
     /// A client that disappears holds the lock for this long
-    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = span)]
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = ttl)]
     pub ttl: Span,
-    /// Give up after this time, with exit code 9 [default: wait for ever]
-    #[arg(long, value_name = "TIME", value_parser = span)]
+    /// Wait at most this long for other holders, then exit with 9 [default: wait for ever]
+    #[arg(long, value_name = "TIME", value_parser = span_or_zero)]
     pub wait: Option<Span>,
+    /// Do not wait for other holders; the same as --wait 0s
+    #[arg(long, conflicts_with = "wait")]
+    pub r#try: bool,
+    /// Exit with this code, and silently, in place of 9 and 3: when the command is left to another holder
+    #[arg(long, value_name = "CODE")]
+    pub conflict_exit_code: Option<u8>,
     /// The command and its arguments
     #[arg(last = true, required = true, value_name = "COMMAND")]
     pub command: Vec<OsString>,

@@ -1,79 +1,75 @@
-//! `ios lock`, `ios elect`, `ios semaphore`: run a command while something is held. `ios leader` shows who leads.
+//! `ios lock`, `ios elect`, `ios semaphore` and `ios register` run a command while something is held. `ios leader`
+//! shows who leads.
 
 pub mod arguments;
 mod election;
-mod guard;
+mod hold;
+mod once;
+mod register;
+mod requests;
 
 use crate::{
     arguments::Global,
-    connection::{check_ports, client_options, endpoints},
+    children::CommandEvent,
+    connection::{CLOSE_TIMEOUT, check_ports, client_options, endpoints},
     exit::{Exit, Failure},
-    output::notice,
+    signals,
 };
 use arguments::{ClaimCommand, Run};
-use guard::GuardedCommand;
-pub use guard::code;
 use ios_core::{
-    client::recipes::{Claim, ClaimOptions, End, Holding, Observer, RecipeInput, Report, Target},
-    time::Time,
+    client::recipes::{End, Observer, Report, Target},
+    time::Span,
 };
+use ios_gateway::backup::utc;
 use runtime::{
     client::{PipelineOptions, PipelinedClient},
-    clock::{Clock, until},
-};
-use rustix::process::Signal;
-use signal_hook::{
-    consts::{SIGHUP, SIGINT, SIGTERM},
-    iterator::Signals,
+    clock::{Clock, unix_ns, until},
 };
 use std::{
-    ffi::{OsStr, OsString},
-    mem,
+    ffi::OsStr,
     os::unix::ffi::OsStrExt,
-    sync::mpsc::{Sender, channel},
-    thread,
+    sync::mpsc::{Receiver, Sender, channel},
 };
 
-/// The exit code after a lock was lost while the command ran.
-const LOST: i32 = 10;
+/// A message shows at most this many characters of a value.
+const SHOWN_MAX: usize = 300;
 
 pub fn run(global: &Global, command: &ClaimCommand) -> Result<Exit, Failure> {
     let bytes = |text: &OsStr| text.as_bytes().to_vec();
     match command {
-        ClaimCommand::Lock { name, run } => hold(global, Target::lock(bytes(name)), run),
-        ClaimCommand::Elect { name, value, run } => hold(global, Target::election(bytes(name), bytes(value)), run),
-        ClaimCommand::Semaphore { name, permits, run } => hold(global, Target::semaphore(bytes(name), *permits), run),
+        ClaimCommand::Lock { name, once_per, run } => {
+            hold(global, Target { value: describe_holder(run).into(), ..Target::lock(bytes(name)) }, run, *once_per)
+        }
+        ClaimCommand::Elect { name, value, run } => {
+            hold(global, Target::election(bytes(name), bytes(value)), run, None)
+        }
+        ClaimCommand::Semaphore { name, permits, run } => {
+            let target = Target { value: describe_holder(run).into(), ..Target::semaphore(bytes(name), *permits) };
+            hold(global, target, run, None)
+        }
+        ClaimCommand::Register(arguments) => with_client(global, |client| register::run(global, client, arguments)),
         ClaimCommand::Leader { name, watch } => leader(global, name.as_bytes(), *watch),
-        ClaimCommand::Guard { pipe, command } => guard::run(*pipe, command),
     }
 }
 
-enum Event {
-    Report(Report),
-    /// Somebody wants this program to end.
-    Signal(i32),
-    CommandEnded,
+fn hold(global: &Global, target: Target, run: &Run, once_per: Option<Span>) -> Result<Exit, Failure> {
+    with_client(global, |client| match (hold::run(global, client, target, run, once_per), run.conflict_exit_code) {
+        (Err(Failure { exit: Exit::NotObtained | Exit::False, .. }), Some(code)) => Ok(code.into()),
+        (result, _) => result,
+    })
 }
 
-/// The progress of a claim's command, which is started once.
-enum Stage {
-    /// The claim is not held yet.
-    Waiting,
-    Running(GuardedCommand),
-    /// The release of the claim was requested. Earlier reports that it is held may still arrive.
-    Released,
-}
-
-/// A command that runs while a claim is held.
-struct Session<'a> {
-    start: &'a dyn Fn(&Holding) -> Result<GuardedCommand, Failure>,
-    release: &'a dyn Fn(),
-    stage: Stage,
-    /// Decided by the end of the command, or of the claim.
-    result: Result<i32, Failure>,
-    /// The last trouble that was printed.
-    trouble: String,
-    has_ended: bool,
+/// Runs `body`, releases what the client still holds, and exits with the code that `body` has returned.
+fn with_client(global: &Global, body: impl FnOnce(&PipelinedClient) -> Result<i32, Failure>) -> Result<Exit, Failure> {
+    let client = client(global)?;
+    let result = body(&client);
+    let is_unreachable = matches!(result, Err(Failure { exit: Exit::Unreachable, .. }));
+    client.close(if is_unreachable { CLOSE_TIMEOUT } else { global.timeout });
+    match result? {
+        0 => Ok(Exit::Ok),
+        // The command's own code, which may be any number.
+        code => std::process::exit(code),
+    }
 }
 
 fn client(global: &Global) -> Result<PipelinedClient, Failure> {
@@ -83,127 +79,38 @@ fn client(global: &Global) -> Result<PipelinedClient, Failure> {
     PipelinedClient::start(&endpoints, options).map_err(|error| Failure::system("create a client", error))
 }
 
-fn hold(global: &Global, target: Target, arguments: &Run) -> Result<Exit, Failure> {
-    let make = |now: Time, seed| {
-        let give_up = arguments.wait.map_or(Time::NEVER, |wait| now + wait);
-        Claim::new(ClaimOptions { target: Some(target), ttl: arguments.ttl, give_up }, seed)
-    };
+enum Event {
+    Report(Report),
+    Signal(i32),
+    Command(CommandEvent),
+}
+
+/// A channel that gets the signals for the command from now on.
+fn events() -> Result<(Sender<Event>, Receiver<Event>), Failure> {
     let (sender, events) = channel();
-    forward_signals(sender.clone())?;
-    let (client, reports) = (client(global)?, sender.clone());
-    // The receiver is gone only if this program is ending. The same holds for all other senders.
-    let claim = client.run_recipe(make, move |report| drop(reports.send(Event::Report(report))));
-    let claim = claim.map_err(|error| Failure::system("create a client", error))?;
-    let start = |holding: &Holding| start(&arguments.command, holding, sender.clone());
-    let release = || claim.input(RecipeInput::Release);
-    let mut session = Session::new(&start, &release);
-    while !session.has_ended {
-        match events.recv().expect("this function has a sender") {
-            Event::Report(report) => session.report(report),
-            Event::Signal(signal) => session.signal(signal),
-            Event::CommandEnded => session.check_command(),
-        }
-    }
-    // This removes what is left of the claim.
-    client.close(global.timeout);
-    match session.result? {
-        0 => Ok(Exit::Ok),
-        // The command's own code, which may be any number.
-        code => std::process::exit(code),
-    }
+    let forward = sender.clone();
+    signals::handle(&signals::FORWARDED, move |signal| drop(forward.send(Event::Signal(signal))))?;
+    Ok((sender, events))
 }
 
-/// Starts the command of a claim that is held.
-fn start(command: &[OsString], holding: &Holding, events: Sender<Event>) -> Result<GuardedCommand, Failure> {
-    let fence = holding.fence.as_ref().expect("a claim with a target has a fence");
-    let token = OsString::from(fence.token.to_string());
-    let key = OsStr::from_bytes(&fence.key).to_owned();
-    let environment = [("IOS_LOCK_TOKEN", token), ("IOS_LOCK_KEY", key)];
-    GuardedCommand::start(command, &environment, holding.until, move || drop(events.send(Event::CommandEnded)))
+/// The value of a lock's key. It leaves out the command's arguments, which may hold secrets.
+fn describe_holder(run: &Run) -> String {
+    serde_json::json!({
+        "host": rustix::system::uname().nodename().to_string_lossy(),
+        "pid": std::process::id(),
+        "program": run.command[0].to_string_lossy(),
+        "started": utc(unix_ns()),
+    })
+    .to_string()
 }
 
-impl<'a> Session<'a> {
-    fn new(start: &'a dyn Fn(&Holding) -> Result<GuardedCommand, Failure>, release: &'a dyn Fn()) -> Self {
-        Self { start, release, stage: Stage::Waiting, result: Ok(0), trouble: String::new(), has_ended: false }
-    }
-
-    fn report(&mut self, report: Report) {
-        match report {
-            Report::Waiting { behind } => notice(format_args!("waiting: {} is ahead", behind.escape_ascii())),
-            Report::Repeating { why } => {
-                if self.trouble != why {
-                    notice(format_args!("trying again: {why}"));
-                    self.trouble = why;
-                }
-            }
-            Report::Held(holding) => self.held(&holding),
-            Report::InDoubt(_) => notice("the cluster does not answer; the command ends if that goes on"),
-            Report::Ended(end) => self.ended(end),
-            Report::Proclaimed { .. } | Report::NotProclaimed { .. } | Report::Leader(_) => {}
-        }
-    }
-
-    fn held(&mut self, holding: &Holding) {
-        match &mut self.stage {
-            Stage::Waiting => match (self.start)(holding) {
-                Ok(command) => self.stage = Stage::Running(command),
-                Err(failure) => self.release(Err(failure)),
-            },
-            Stage::Running(command) => command.extend(holding.until),
-            Stage::Released => {}
-        }
-    }
-
-    fn release(&mut self, result: Result<i32, Failure>) {
-        (self.result, self.stage) = (result, Stage::Released);
-        (self.release)();
-    }
-
-    fn ended(&mut self, end: End) {
-        self.has_ended = true;
-        match end {
-            End::Released => {}
-            End::Lost => {
-                notice("the lock is lost, and the command was ended");
-                self.result = Ok(LOST);
-            }
-            End::GivenUp => self.result = Err(Failure::new(Exit::NotObtained, "not obtained in time")),
-            End::Failed(why) => self.result = Err(Failure::new(Exit::Error, why)),
-        }
-        if let Stage::Running(command) = mem::replace(&mut self.stage, Stage::Released) {
-            command.kill();
-        }
-    }
-
-    /// Releases the claim when the command has ended. If its guard has killed it, the claim is lost, and says so.
-    fn check_command(&mut self) {
-        if let Stage::Running(command) = &self.stage
-            && let Some(ended) = command.ended()
-        {
-            self.release(ended.map(code).map_err(|error| Failure::system("wait for the command", error)));
-        }
-    }
-
-    /// The command decides what a signal means. Without a command, any signal ends the wait.
-    fn signal(&mut self, signal: i32) {
-        match &self.stage {
-            Stage::Waiting => self.release(Ok(128 + signal)),
-            Stage::Running(command) => command.signal(Signal::from_named_raw(signal).expect("it has a name")),
-            Stage::Released => {}
-        }
-    }
-}
-
-/// Forwards signals that ask this program to end.
-fn forward_signals(events: Sender<Event>) -> Result<(), Failure> {
-    let failure = |error| Failure::system("wait for signals", error);
-    let mut signals = Signals::new([SIGTERM, SIGINT, SIGHUP]).map_err(failure)?;
-    let forward = move || signals.forever().try_for_each(|signal| events.send(Event::Signal(signal)));
-    thread::Builder::new().name("signals".to_owned()).spawn(forward).map_err(failure)?;
-    Ok(())
+/// Another client's value, for a message.
+fn printable(value: &[u8]) -> String {
+    String::from_utf8_lossy(value).chars().take(SHOWN_MAX).map(|c| if c.is_control() { '?' } else { c }).collect()
 }
 
 fn leader(global: &Global, name: &[u8], watch: bool) -> Result<Exit, Failure> {
+    signals::exit_on_stop()?;
     let (client, (sender, reports)) = (client(global)?, channel());
     client
         .run_recipe(|_, _| Observer::new(name), move |report| drop(sender.send(report)))
@@ -218,7 +125,7 @@ fn leader(global: &Global, name: &[u8], watch: bool) -> Result<Exit, Failure> {
         };
         let exit = match report {
             Some(Report::Leader(leader)) => election::print(global, name, leader.as_ref())?,
-            Some(Report::Ended(End::Failed(why))) => return Err(Failure::new(Exit::Error, why)),
+            Some(Report::Ended(End::Failed(why))) => return Err(Failure::new(Exit::NotDone, why)),
             Some(Report::Repeating { why }) => {
                 trouble = why;
                 continue;
@@ -230,45 +137,5 @@ fn leader(global: &Global, name: &[u8], watch: bool) -> Result<Exit, Failure> {
         if !watch {
             return Ok(exit);
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use ios_core::{
-        client::recipes::Fence,
-        ids::{LeaseId, Revision},
-    };
-    use std::cell::Cell;
-
-    /// Returns how often a command was started, and the claim released.
-    fn run(events: impl FnOnce(&mut Session<'_>, &Holding)) -> (u32, u32) {
-        let (starts, releases) = (Cell::new(0), Cell::new(0));
-        let start = |_: &Holding| {
-            starts.set(starts.get() + 1);
-            Err(Failure::new(Exit::Error, "there is no such command"))
-        };
-        let release = || releases.set(releases.get() + 1);
-        let fence = Fence { key: "lock/1".into(), token: Revision(2) };
-        let holding = Holding { lease: LeaseId(1), fence: Some(fence), until: Time(1) };
-        events(&mut Session::new(&start, &release), &holding);
-        (starts.get(), releases.get())
-    }
-
-    #[test]
-    fn no_command_starts_after_the_release_of_its_claim() {
-        let held_after_a_signal = run(|session, holding| {
-            session.signal(SIGINT);
-            session.held(holding);
-        });
-        assert_eq!(held_after_a_signal, (0, 1));
-        let held_twice = run(|session, holding| {
-            session.held(holding);
-            session.held(holding);
-            session.signal(SIGINT);
-            assert!(session.result.is_err(), "the reason stays");
-        });
-        assert_eq!(held_twice, (1, 1));
     }
 }

@@ -5,9 +5,10 @@
 use super::completion::subcommands;
 use crate::{
     arguments::{Arguments, Command, Global, spellings},
-    claims,
+    children,
     exit::{Exit, Failure},
     kv_commands::arguments::{KvCommand, LeaseCommand},
+    signals,
 };
 use clap::{CommandFactory, error::ErrorKind};
 use ios_core::{
@@ -17,13 +18,13 @@ use ios_core::{
     },
     spelling::nearest,
 };
+use rustix::process::Signal;
 use signal_hook::consts::SIGINT;
 use std::{
     collections::BTreeSet,
-    env,
     ffi::OsString,
     os::unix::{ffi::OsStringExt, process::ExitStatusExt},
-    process::{self, ExitStatus, Stdio},
+    process::{ExitStatus, Stdio},
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -113,8 +114,10 @@ impl Interrupts {
     /// Handles Ctrl-C from now on. Call it once: removing a handler does not restore the default action.
     pub fn handle() -> Result<Self, Failure> {
         let are_deadly = Arc::new(AtomicBool::new(true));
-        signal_hook::flag::register_conditional_default(SIGINT, are_deadly.clone())
-            .map_err(|error| Failure::system("handle signals", error))?;
+        if !signals::is_ignored(SIGINT) {
+            signal_hook::flag::register_conditional_default(SIGINT, are_deadly.clone())
+                .map_err(|error| Failure::system("handle signals", error))?;
+        }
         Ok(Self { are_deadly })
     }
 }
@@ -123,7 +126,7 @@ impl Program {
     /// Runs it for the cluster of the interactive client, unless its own options name another one.
     pub fn run(&self, global: &Global, interrupts: &Interrupts) -> Result<Exit, Failure> {
         let failure = |error| Failure::system("run the command", error);
-        let mut command = process::Command::new(env::current_exe().map_err(failure)?);
+        let mut command = children::program::tied_to_parent(children::program::own_path()?.as_os_str(), Signal::TERM)?;
         command.args(self.inherited(global)).args(&self.words).stdin(Stdio::null());
         interrupts.are_deadly.store(false, Ordering::Release);
         let status = command.status();
@@ -158,7 +161,7 @@ fn outcome(command: &Command, status: ExitStatus) -> Exit {
     use {Command::Kv, KvCommand::Lease};
     let lasts = matches!(command, Command::Claim(_) | Kv(KvCommand::Watch(_) | Lease(LeaseCommand::Keep { .. })));
     let known = [Exit::Usage, Exit::NotDone, Exit::Unknown, Exit::Unreachable, Exit::Unhealthy];
-    match claims::code(status) {
+    match children::code(status) {
         0 => Exit::Ok,
         // Ctrl-C is the usual end of commands that last. Any other command was cut off.
         _ if lasts && status.signal() == Some(SIGINT) => Exit::Ok,

@@ -9,23 +9,40 @@ use std::{
     fs,
     io::{BufRead, BufReader},
     path::PathBuf,
-    process::{Child, Stdio},
+    process::{Child, Command, Stdio},
 };
 
 /// A running `ios` command. Dropping it kills the process.
-struct Running(Child);
+pub struct Running(pub Child, tempfile::NamedTempFile);
 
 impl Running {
-    fn start(cluster: &Cluster, arguments: &[&str]) -> Self {
-        let mut command = cluster.command(&arguments[..1]);
-        Self(command.args(&arguments[1..]).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap())
+    pub fn start(cluster: &Cluster, arguments: &[&str]) -> Self {
+        Self::spawn(command(cluster, arguments).stdout(Stdio::null()))
     }
 
-    fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.0), signal).unwrap();
+    pub fn spawn(command: &mut Command) -> Self {
+        let stderr = tempfile::NamedTempFile::new().unwrap();
+        Self(command.stderr(stderr.reopen().unwrap()).spawn().unwrap(), stderr)
     }
 
-    fn exit_code(&mut self) -> Option<i32> {
+    pub fn pid(&self) -> Pid {
+        Pid::from_child(&self.0)
+    }
+
+    pub fn signal(&self, signal: Signal) {
+        kill_process(self.pid(), signal).unwrap();
+    }
+
+    pub fn stderr(&self) -> String {
+        fs::read_to_string(self.1.path()).unwrap()
+    }
+
+    pub fn wait_for_notice(&self, text: &str) {
+        eventually(text, || self.stderr().contains(text));
+    }
+
+    pub fn exit_code(&mut self) -> Option<i32> {
+        eventually("the process ends", || self.0.try_wait().unwrap().is_some());
         self.0.wait().unwrap().code()
     }
 }
@@ -34,17 +51,40 @@ impl Drop for Running {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
+        if std::thread::panicking() {
+            eprintln!("standard error of process {}:\n{}", self.0.id(), self.stderr());
+        }
     }
 }
 
-/// Runs a command that must succeed, and returns its standard output. The options come before `--`.
+/// A command that runs in the cluster's directory. The options for the cluster come before `--`.
+pub fn command(cluster: &Cluster, arguments: &[&str]) -> Command {
+    let mut command = cluster.command(&arguments[..1]);
+    command.args(&arguments[1..]).current_dir(cluster.root.path());
+    command
+}
+
+/// Runs a command to its end, and returns its exit code and standard error.
+pub fn outcome(cluster: &Cluster, arguments: &[&str]) -> (i32, String) {
+    let mut running = Running::start(cluster, arguments);
+    (running.exit_code().expect("no signal ends it"), running.stderr())
+}
+
+/// The lines of a file in the cluster's directory, as soon as it has `count` of them.
+pub fn wait_for_lines(cluster: &Cluster, file: &str, count: usize) -> Vec<String> {
+    let read = || fs::read_to_string(cluster.root.path().join(file)).unwrap_or_default();
+    eventually(&format!("{file} has {count} lines"), || read().matches('\n').count() >= count);
+    read().lines().map(str::to_owned).collect()
+}
+
+/// Runs a command that must succeed, and returns its standard output.
 fn printed(cluster: &Cluster, arguments: &[&str]) -> String {
-    let output = cluster.command(&arguments[..1]).args(&arguments[1..]).output().unwrap();
+    let output = command(cluster, arguments).output().unwrap();
     assert_success(&output);
     String::from_utf8(output.stdout).unwrap()
 }
 
-fn one_member() -> (Cluster, PathBuf) {
+pub fn one_member() -> (Cluster, PathBuf) {
     let cluster = Cluster::start(1, "");
     cluster.leader();
     let file = cluster.root.path().join("written");
@@ -101,7 +141,7 @@ fn a_signal_ends_a_command_that_is_stopped() {
     let (cluster, file) = one_member();
     let script = format!("echo $$ > {}; kill -STOP 0; sleep 60", file.display());
     let mut holder = Running::start(&cluster, &["lock", "job", "--", "sh", "-c", &script]);
-    eventually("the command and its guard are stopped", || {
+    eventually("the command is stopped", || {
         let process = fs::read_to_string(&file).unwrap_or_default();
         let state = fs::read_to_string(format!("/proc/{}/stat", process.trim())).unwrap_or_default();
         state.contains(") T ")
@@ -137,6 +177,82 @@ fn a_leader_is_shown_by_its_value_and_a_semaphore_has_several_holders() {
 }
 
 #[test]
+fn a_lock_that_is_held_and_a_cluster_that_is_down_have_different_exit_codes() {
+    let (mut cluster, _) = one_member();
+    let attempts = [&["--try"][..], &["--wait", "0s"], &["--wait", "1ms"]];
+    let codes = |cluster: &Cluster, timeout: &str| {
+        attempts
+            .map(|wait| outcome(cluster, &[&["lock", "job", "--timeout", timeout], wait, &["--", "true"]].concat()).0)
+    };
+    assert_eq!(codes(&cluster, "15s"), [0; 3]);
+    let _holder = Running::start(&cluster, &["lock", "job", "--", "sh", "-c", "echo > held; sleep 60"]);
+    wait_for_lines(&cluster, "held", 1);
+    assert_eq!(codes(&cluster, "15s"), [9; 3]);
+    let quiet = outcome(&cluster, &["lock", "job", "--try", "--conflict-exit-code", "75", "--", "true"]);
+    assert_eq!(quiet, (75, String::new()));
+    let mut waiter = Running::start(&cluster, &["lock", "job", "--wait", "3s", "--timeout", "200ms", "--", "true"]);
+    waiter.wait_for_notice("waiting");
+    cluster.kill(0);
+    assert_eq!(codes(&cluster, "200ms"), [6; 3]);
+    assert_eq!(waiter.exit_code(), Some(6));
+}
+
+#[test]
+fn a_job_runs_once_per_period_and_only_success_counts() {
+    let (cluster, _) = one_member();
+    let start =
+        |period, script| Running::start(&cluster, &["lock", "job", "--once-per", period, "--", "sh", "-c", script]);
+    assert_eq!(start("1d", "exit 1").exit_code(), Some(1));
+    assert_eq!(start("1d", "kill -9 $$").exit_code(), Some(128 + 9));
+    assert_eq!(cluster.ios(&["lease", "ls"]), "", "a failed run leaves nothing");
+    let mut hosts = [(); 3].map(|()| start("1d", "echo >> runs"));
+    let mut codes = hosts.each_mut().map(|host| host.exit_code().unwrap());
+    codes.sort_unstable();
+    assert_eq!((codes, wait_for_lines(&cluster, "runs", 1).len()), ([0, 3, 3], 1));
+    assert_eq!(outcome(&cluster, &["lock", "job", "--try", "--", "true"]).0, 0, "the record does not block the lock");
+    let advice = hosts.iter().map(Running::stderr).find(|text| text.contains("not run")).unwrap();
+    cluster.ios(&["delete", advice.split_once("ios delete ").unwrap().1.trim()]);
+    assert_eq!(start("500ms", "true").exit_code(), Some(0));
+    eventually("the next period begins", || start("500ms", "true").exit_code() == Some(0));
+}
+
+#[test]
+fn the_key_of_a_lock_names_its_holder_but_no_arguments() {
+    let (cluster, _) = one_member();
+    for claim in [&["lock", "job"][..], &["semaphore", "pool", "--permits", "2"]] {
+        let holder = Running::start(&cluster, &[claim, &["--", "sh", "-c", "sleep 60", "secret"]].concat());
+        eventually("it is held", || outcome(&cluster, &["leader", claim[1]]).0 == 0);
+        let text = cluster.ios(&["leader", claim[1]]);
+        let value: serde_json::Value = serde_json::from_str(&text).unwrap();
+        assert_eq!((&value["pid"], &value["program"]), (&holder.0.id().into(), &"sh".into()));
+        assert_eq!(value["host"], rustix::system::uname().nodename().to_str().unwrap());
+        assert!(value["started"].as_str().unwrap().ends_with('Z') && !text.contains("secret"), "{text}");
+    }
+}
+
+#[test]
+fn other_permits_than_those_of_the_holder_are_an_error() {
+    let (cluster, _) = one_member();
+    let script = "echo > held; sleep 60";
+    let _holder = Running::start(&cluster, &["semaphore", "x", "--permits", "1", "--", "sh", "-c", script]);
+    wait_for_lines(&cluster, "held", 1);
+    let (code, error) = outcome(&cluster, &["semaphore", "x", "--permits", "5", "--", "true"]);
+    assert!(code == 4 && error.contains("permits is 1 for the holder"), "{code}: {error}");
+}
+
+#[test]
+fn a_name_with_data_below_it_gets_advice_that_keeps_the_data() {
+    let (cluster, _) = one_member();
+    cluster.ios(&["put", "deploy/version", "7"]);
+    for arguments in [&["lock", "deploy", "--", "true"][..], &["leader", "deploy"]] {
+        let (code, error) = outcome(&cluster, arguments);
+        assert!(code == 4 && error.contains("\"deploy.lock\"") && !error.contains("delete"), "{code}: {error}");
+    }
+    assert_eq!(outcome(&cluster, &["lock", "deploy.lock", "--", "true"]).0, 0);
+    assert_eq!(cluster.ios(&["get", "deploy/version"]), "7\n");
+}
+
+#[test]
 fn the_transcripts_of_the_page_about_elections_are_real() {
     let (cluster, _) = one_member();
     let mut candidates = Vec::new();
@@ -155,7 +271,7 @@ fn the_transcripts_of_the_page_about_elections_are_real() {
             }),
             ["ios", "leader", name, "--watch"] => {
                 let mut command = cluster.command(&["leader", name, "--watch"]);
-                let mut watching = Running(command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap());
+                let mut watching = Running::spawn(command.stdout(Stdio::piped()));
                 let mut lines = BufReader::new(watching.0.stdout.take().unwrap()).lines();
                 answer.lines().for_each(|line| assert_eq!(lines.next().unwrap().unwrap(), line));
             }

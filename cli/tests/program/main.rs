@@ -7,6 +7,7 @@ mod backup;
 mod bad_input;
 mod bench;
 mod chaos;
+mod children;
 mod claims;
 mod config;
 mod client_limits;

@@ -28,6 +28,7 @@ mod transaction;
 pub mod watch;
 
 pub use codec::List;
+pub use leases::{TTL_MAX, TTL_MIN};
 pub use reply::{Brief, Found, Marks, Outcome, Pair, Problem, REPLY_MAX, Reply};
 pub use request::{Attach, BadRequest, By, Keys, OPERATIONS_MAX, Operation, Order, Part, Put, Range};
 pub(crate) use snapshot::{is_change, is_head};

@@ -1,0 +1,214 @@
+//! The guard's process: it runs one command, and ends it in time even if its own parent is stopped or killed.
+
+use super::{
+    CommandEvent, Deadline, Ending, Policy, Request, code, program, read_messages,
+    tree::{self, Process},
+    write_message,
+};
+use crate::{
+    exit::{Exit, Failure},
+    output::notice,
+    signals,
+};
+use ios_core::time::{Span, Time};
+use runtime::clock::{Clock, until};
+use rustix::{
+    net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg},
+    process::{Pid, Signal, WaitOptions, getpid, kill_process, kill_process_group, setsid, wait},
+};
+use signal_hook::consts::{SIGCHLD, SIGTERM, SIGWINCH};
+use std::{
+    ffi::OsString,
+    fs,
+    io::{self, IoSliceMut},
+    mem::MaybeUninit,
+    os::{
+        fd::{AsFd, OwnedFd},
+        unix::{net::UnixStream, process::ExitStatusExt},
+    },
+    process::ExitStatus,
+    sync::mpsc::{Receiver, channel},
+    thread,
+};
+
+/// How long the guard may take to notice that the machine was suspended.
+const CHECK: Span = Span::millis(100);
+/// Other systems have no subreapers. There, the guard's process group stands in for its descendants.
+const SEES_DESCENDANTS: bool = cfg!(target_os = "linux");
+
+struct Guard {
+    socket: UnixStream,
+    policy: Policy,
+    deadline: Deadline,
+    clock: Clock,
+    command: Pid,
+    /// The command's exit code, once it is reaped.
+    code: Option<i32>,
+    was_interrupted: bool,
+    /// When SIGTERM was last sent.
+    terminated_at: Option<Time>,
+    /// The time of SIGKILL, once the end is decided whatever deadlines follow.
+    stop_at: Option<Time>,
+}
+
+pub fn run(command: &[OsString]) -> Result<Exit, Failure> {
+    let by_hand = || Failure::new(Exit::Usage, "`ios guard` is started by `ios lock`, not by hand");
+    let (socket, stdin) = connect().ok_or_else(by_hand)?;
+    let mut requests = read_messages(socket.try_clone().map_err(|error| Failure::system("copy a socket", error))?);
+    let Some(Request::Start(policy, deadline)) = requests.next() else { return Err(by_hand()) };
+    // A service manager signals all processes of a service. The guard has to outlive the command.
+    let (sender, events) = channel();
+    let wake = sender.clone();
+    signals::handle(&[&signals::FORWARDED[..], &[SIGCHLD]].concat(), move |_| drop(wake.send(None)))?;
+    // The end of the requests means that the parent has ended.
+    let mut requests = requests.chain([Request::Stop { grace: policy.grace }]);
+    let read = move || requests.try_for_each(|request| sender.send(Some(request)));
+    thread::Builder::new().spawn(read).map_err(|error| Failure::system("start a thread", error))?;
+    setsid().map_err(|error| Failure::system("leave the terminal", error))?;
+    tree::adopt_orphans()?;
+    // With this name, `pkill -9 ios` leaves the guard to clean up.
+    let _ = fs::write("/proc/self/comm", "guard");
+    // The command stays in the guard's process group. As the leader of one, `setsid COMMAND` would fork and exit.
+    let child = program::tied_to_parent(&command[0], Signal::KILL)?.args(&command[1..]).stdin(stdin).spawn();
+    let child = child.map_err(|error| Failure::new(Exit::CannotRun, format!("cannot start a process: {error}")))?;
+    let mut guard = Guard {
+        socket,
+        policy,
+        deadline,
+        clock: Clock::default(),
+        command: Pid::from_child(&child),
+        code: None,
+        was_interrupted: false,
+        terminated_at: None,
+        stop_at: None,
+    };
+    guard.supervise(&events);
+    let code = guard.code.expect("the command is reaped");
+    let _ = write_message(&guard.socket, &CommandEvent::Ended(Ending { code, was_interrupted: guard.was_interrupted }));
+    if !SEES_DESCENDANTS && !policy.allows_daemons {
+        let _ = kill_process_group(getpid(), Signal::KILL);
+    }
+    Ok(Exit::Ok)
+}
+
+/// Returns the socket to the parent, and the standard input for the command.
+fn connect() -> Option<(UnixStream, OwnedFd)> {
+    let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned().ok()?);
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+    let mut control = RecvAncillaryBuffer::new(&mut space);
+    recvmsg(&socket, &mut [IoSliceMut::new(&mut [0])], &mut control, RecvFlags::DONTWAIT).ok()?;
+    let RecvAncillaryMessage::ScmRights(mut descriptors) = control.drain().next()? else { return None };
+    // Unlike the original, the copy is closed by `exec`.
+    let stdin = descriptors.next()?.try_clone().ok()?;
+    Some((socket, stdin))
+}
+
+impl Guard {
+    /// Returns when the command has ended, with all descendants that have to. `None` only wakes the guard.
+    fn supervise(&mut self, events: &Receiver<Option<Request>>) {
+        loop {
+            let is_alone = self.reap();
+            if is_alone || (self.code.is_some() && self.policy.allows_daemons && self.stop_at.is_none()) {
+                return;
+            }
+            if self.code.is_some() && self.stop_at.is_none() {
+                let left = tree::describe(&tree::descendants(&[]));
+                self.stop(self.policy.grace);
+                self.notice(format!("the command has ended; ending what it has left running: {left}"));
+            }
+            let now = self.clock.now();
+            if self.deadline.terminate_at <= now {
+                self.deadline.terminate_at = Time::NEVER;
+                self.interrupt();
+                self.notice("the lock was not refreshed in time; the command gets SIGTERM".to_owned());
+            }
+            let kill_at = self.deadline.kill_at.min(self.stop_at.unwrap_or(Time::NEVER));
+            if kill_at <= now {
+                return self.kill();
+            }
+            let wake_at = kill_at.min(self.deadline.terminate_at).min(now + CHECK);
+            match events.recv_timeout(until(self.clock.now(), wake_at)) {
+                Ok(Some(Request::Extend(deadline))) => self.deadline = deadline,
+                Ok(Some(Request::Signal(signal))) => self.forward(signal),
+                Ok(Some(Request::Stop { grace })) => self.stop(grace),
+                Ok(Some(Request::Start(..)) | None) | Err(_) => {}
+            }
+        }
+    }
+
+    /// Reaps the children that have ended. Returns whether none is left, and so no descendant either.
+    fn reap(&mut self) -> bool {
+        loop {
+            match wait(WaitOptions::NOHANG) {
+                Ok(Some((pid, status))) if pid == self.command && self.code.is_none() => {
+                    self.code = Some(code(ExitStatus::from_raw(status.as_raw())));
+                    // After a suspension of the machine, the command may end before the guard sees the time.
+                    self.was_interrupted |= self.deadline.kill_at <= self.clock.now();
+                }
+                Ok(Some(_)) => {}
+                Ok(None) => return false,
+                Err(_) => return self.code.is_some(),
+            }
+        }
+    }
+
+    /// Signals that stop a program go to all its processes, as from a terminal or systemd. The others go to the command
+    /// alone: they would kill helpers that do not expect them.
+    fn forward(&mut self, number: i32) {
+        let Some(signal) = Signal::from_named_raw(number) else { return };
+        if number == SIGTERM {
+            self.terminated_at = Some(self.clock.now());
+        }
+        if number == SIGWINCH {
+            signal_all(&[signal]);
+        } else if signals::STOP.contains(&number) {
+            // A stopped process cannot handle a signal.
+            signal_all(&[signal, Signal::CONT]);
+        } else if self.code.is_none() {
+            let _ = kill_process(self.command, signal).and_then(|()| kill_process(self.command, Signal::CONT));
+        }
+    }
+
+    fn stop(&mut self, grace: Span) {
+        let at = self.clock.now() + grace;
+        self.stop_at = Some(self.stop_at.map_or(at, |earlier| earlier.min(at)));
+        self.interrupt();
+    }
+
+    /// Sends SIGTERM, unless it was just sent: many programs take a second one as an order to skip their cleanup.
+    fn interrupt(&mut self) {
+        self.was_interrupted |= self.code.is_none();
+        if self.terminated_at.is_none_or(|at| at + self.policy.grace < self.clock.now()) {
+            self.forward(SIGTERM);
+        }
+    }
+
+    fn kill(&mut self) {
+        if self.code.is_none() {
+            let _ = kill_process(self.command, Signal::KILL);
+        }
+        let socket = self.socket.try_clone();
+        let report = |survivors: String| {
+            let event = CommandEvent::Survivors(survivors.clone());
+            if socket.and_then(|socket| write_message(&socket, &event)).is_err() {
+                notice(format_args!("ios: still running after SIGKILL: {survivors}"));
+            }
+        };
+        tree::kill_all(&[], |_| self.reap(), report);
+    }
+
+    fn notice(&self, text: String) {
+        // A parent that has ended needs no explanation.
+        let _ = write_message(&self.socket, &CommandEvent::Notice(text));
+    }
+}
+
+/// Errors do not matter: a process may have ended, and one that refuses signals is reported after SIGKILL.
+fn signal_all(signals: &[Signal]) {
+    for Process { pid, .. } in tree::descendants(&[]) {
+        signals.iter().for_each(|signal| _ = kill_process(pid, *signal));
+    }
+    if !SEES_DESCENDANTS {
+        signals.iter().for_each(|signal| _ = kill_process_group(getpid(), *signal));
+    }
+}

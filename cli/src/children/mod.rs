@@ -1,0 +1,272 @@
+//! Runs the user's commands, for `ios lock` and its relatives, `ios register` and `ios watch --exec`.
+//!
+//! ```text
+//! ios lock  <--- socket --->  ios guard  --- starts --->  the command  --->  its descendants
+//! ```
+//! The guard ends the command with all its descendants at the deadline, and when the socket closes because its parent
+//! has ended. The parent continues a guard that was stopped, and kills what a killed guard leaves behind. If both are
+//! killed at once, the kernel kills the command, but not its descendants.
+//!
+//! The guard has a session of its own, without a terminal. So a command that asks for a password on `/dev/tty` gets an
+//! error. In the parent's session, the system would stop the command and the guard, because they are in the background.
+//! They cannot be in the foreground: then Ctrl-Z would stop the guard too.
+
+mod guard;
+pub mod program;
+mod tree;
+
+use crate::exit::{Exit, Failure};
+use clap::Subcommand;
+use ios_core::time::{Span, Time};
+use rustix::{
+    io::retry_on_intr,
+    net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, send, sendmsg},
+    process::{Pid, Signal, WaitOptions, kill_process, waitpid},
+};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use signal_hook::consts::SIGCHLD;
+use std::{
+    env,
+    ffi::OsString,
+    fs::File,
+    io::{self, BufRead, BufReader, IoSlice, IsTerminal},
+    mem::MaybeUninit,
+    net::Shutdown,
+    os::{
+        fd::{AsFd, OwnedFd},
+        unix::{net::UnixStream, process::ExitStatusExt},
+    },
+    path::PathBuf,
+    process::{Command, ExitStatus},
+    sync::Arc,
+    thread,
+};
+use tree::Process;
+
+/// The longest time between SIGTERM and SIGKILL, unless a deadline sets both.
+pub const GRACE_MAX: Span = Span::secs(10);
+
+/// The commands with which `ios` starts itself.
+#[derive(Subcommand, Clone, Debug)]
+pub enum InternalCommand {
+    /// Supervise a command for the parent process
+    #[command(hide = true)]
+    Guard {
+        #[arg(last = true, required = true)]
+        command: Vec<OsString>,
+    },
+    /// Become a command that gets a signal when the parent process ends
+    #[command(hide = true)]
+    Tie {
+        parent: u32,
+        #[arg(value_parser = clap::value_parser!(i32).range(1..32))]
+        signal: i32,
+        #[arg(last = true, required = true)]
+        command: Vec<OsString>,
+    },
+}
+
+pub fn run(command: &InternalCommand) -> Result<Exit, Failure> {
+    match command {
+        InternalCommand::Guard { command } => guard::run(command),
+        InternalCommand::Tie { parent, signal, command } => Err(program::exec(*parent, *signal, command)),
+    }
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Policy {
+    /// The time between SIGTERM and SIGKILL when the parent has ended, or the command has left processes behind.
+    pub grace: Span,
+    /// Whether processes may stay after the command has ended by itself.
+    pub allows_daemons: bool,
+}
+
+/// When the command and its descendants get SIGTERM and SIGKILL, unless a later deadline comes first.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Deadline {
+    pub terminate_at: Time,
+    pub kill_at: Time,
+}
+
+impl Deadline {
+    pub const NEVER: Self = Self { terminate_at: Time::NEVER, kill_at: Time::NEVER };
+}
+
+/// A message to the guard.
+#[derive(Debug, Serialize, Deserialize)]
+enum Request {
+    Start(Policy, Deadline),
+    Extend(Deadline),
+    Signal(i32),
+    Stop { grace: Span },
+}
+
+/// A message from the guard. [`CommandEvent::Ended`] is the last one.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum CommandEvent {
+    /// A line for standard error. The guard does not print it, because that may block.
+    Notice(String),
+    /// These processes are still there after SIGKILL.
+    Survivors(String),
+    /// The command has ended, and so have its descendants unless [`Policy::allows_daemons`].
+    Ended(Ending),
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Ending {
+    /// The exit code, as shells report it.
+    pub code: i32,
+    /// The command still ran at its deadline or at [`GuardedCommand::stop`]. So even 0 does not mean success.
+    pub was_interrupted: bool,
+}
+
+/// A command that is checked now, and started later.
+pub struct Launcher {
+    command: Vec<OsString>,
+    policy: Policy,
+    directory: Option<PathBuf>,
+}
+
+impl Launcher {
+    pub fn new(command: &[OsString], policy: Policy) -> Result<Self, Failure> {
+        program::check(&command[0])?;
+        tree::check()?;
+        if !policy.allows_daemons {
+            tree::adopt_orphans()?;
+        }
+        // While SIGCHLD is ignored, the kernel discards exit codes.
+        signal_hook::flag::register(SIGCHLD, Arc::default())
+            .map_err(|error| Failure::system("handle signals", error))?;
+        Ok(Self { command: command.to_vec(), policy, directory: env::current_dir().ok() })
+    }
+
+    /// Starts the command. `notify` is called on other threads.
+    pub fn start(
+        &self,
+        environment: &[(&str, OsString)],
+        deadline: Deadline,
+        notify: impl Fn(CommandEvent) + Clone + Send + 'static,
+    ) -> Result<GuardedCommand, Failure> {
+        let failure =
+            |error| Failure::new(Exit::CannotRun, format!("cannot run {}: {error}", self.command[0].display()));
+        let (socket, guard_end) = UnixStream::pair().map_err(failure)?;
+        send_stdin(&socket).map_err(failure)?;
+        let events = socket.try_clone().map_err(failure)?;
+        let command = GuardedCommand { socket };
+        command.request(&Request::Start(self.policy, deadline));
+        let mut guard = Command::new(program::own_path()?);
+        guard.args(["guard", "--"]).args(&self.command).stdin(OwnedFd::from(guard_end));
+        guard.envs(environment.iter().map(|(name, value)| (name, value)));
+        // A deployment may have deleted the working directory, and created it again.
+        if let Some(directory) = self.directory.as_ref().filter(|path| env::current_dir().is_err() && path.is_dir()) {
+            guard.current_dir(directory);
+        }
+        // A shell that has become this program by `exec` may have had children. They are not the command's.
+        let spared = (!self.policy.allows_daemons).then(|| tree::descendants(&[]));
+        let pid = Pid::from_child(&guard.spawn().map_err(failure)?);
+        let supervise = move || supervise(pid, events, spared.as_deref(), notify);
+        thread::Builder::new().name("command".to_owned()).spawn(supervise).map_err(failure)?;
+        Ok(command)
+    }
+}
+
+/// A command that runs. Dropping it ends the command, but does not wait for that.
+pub struct GuardedCommand {
+    socket: UnixStream,
+}
+
+impl GuardedCommand {
+    pub fn extend(&self, deadline: Deadline) {
+        self.request(&Request::Extend(deadline));
+    }
+
+    pub fn signal(&self, signal: i32) {
+        self.request(&Request::Signal(signal));
+    }
+
+    /// Sends SIGTERM now, and SIGKILL after `grace` or at the deadline, whichever comes first.
+    pub fn stop(&self, grace: Span) {
+        self.request(&Request::Stop { grace });
+    }
+
+    fn request(&self, request: &Request) {
+        // A guard that reads no more has ended the command, or is killing it.
+        let _ = write_message(&self.socket, request);
+    }
+}
+
+impl Drop for GuardedCommand {
+    fn drop(&mut self) {
+        let _ = self.socket.shutdown(Shutdown::Write);
+    }
+}
+
+/// Passes the command's standard input over the socket, which is the guard's own. So the command inherits no descriptor
+/// that it does not expect.
+fn send_stdin(socket: &UnixStream) -> io::Result<()> {
+    // From a terminal, the command could read input that is meant for the shell.
+    let stdin: OwnedFd = match io::stdin().is_terminal() {
+        true => File::open("/dev/null")?.into(),
+        false => io::stdin().as_fd().try_clone_to_owned()?,
+    };
+    let (descriptors, mut space) = ([stdin.as_fd()], [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))]);
+    let mut control = SendAncillaryBuffer::new(&mut space);
+    assert!(control.push(SendAncillaryMessage::ScmRights(&descriptors)), "the space is for one descriptor");
+    sendmsg(socket, &[IoSlice::new(&[0])], &mut control, SendFlags::empty())?;
+    Ok(())
+}
+
+/// Never blocks. A message is so short that it is sent whole or not at all.
+fn write_message(socket: &UnixStream, message: &impl Serialize) -> io::Result<()> {
+    let line = [serde_json::to_vec(message)?, vec![b'\n']].concat();
+    send(socket, &line, SendFlags::DONTWAIT)?;
+    Ok(())
+}
+
+fn read_messages<T: DeserializeOwned>(socket: UnixStream) -> impl Iterator<Item = T> {
+    BufReader::new(socket).lines().map_while(|line| serde_json::from_str(&line.ok()?).ok())
+}
+
+/// Passes on the guard's events until it has ended. If it was killed, kills all descendants but the `spared` ones.
+fn supervise(
+    guard: Pid,
+    socket: UnixStream,
+    spared: Option<&[Process]>,
+    notify: impl Fn(CommandEvent) + Clone + Send + 'static,
+) {
+    let forward = notify.clone();
+    let read = move || {
+        read_messages(socket).find_map(|event| match event {
+            CommandEvent::Ended(ending) => Some(ending),
+            event => {
+                forward(event);
+                None
+            }
+        })
+    };
+    let reader = thread::Builder::new().name("guard".to_owned()).spawn(read);
+    let code = loop {
+        match retry_on_intr(|| waitpid(Some(guard), WaitOptions::UNTRACED)) {
+            Ok(Some((_, status))) if status.stopped() => _ = kill_process(guard, Signal::CONT),
+            Ok(Some((_, status))) => break code(ExitStatus::from_raw(status.as_raw())),
+            Ok(None) | Err(_) => break Exit::CannotRun as i32,
+        }
+    };
+    let ending = reader.ok().and_then(|reader| reader.join().ok()).flatten().unwrap_or_else(|| {
+        if let Some(spared) = spared {
+            let reap = |killed: &[Process]| {
+                killed.iter().for_each(|process| _ = waitpid(Some(process.pid), WaitOptions::NOHANG));
+                killed.is_empty()
+            };
+            tree::kill_all(spared, reap, |survivors| notify(CommandEvent::Survivors(survivors)));
+        }
+        notify(CommandEvent::Notice(format!("the command's guard has ended with {code}, and the command with it")));
+        Ending { code, was_interrupted: false }
+    });
+    notify(CommandEvent::Ended(ending));
+}
+
+/// The exit code of a command, as shells report it.
+pub fn code(status: ExitStatus) -> i32 {
+    status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or_default())
+}

@@ -1,0 +1,105 @@
+//! Finds the programs that `ios` starts: the user's command, and itself.
+
+use crate::exit::{Exit, Failure};
+use rustix::{
+    fs::{Access, access},
+    process::Signal,
+};
+use std::{
+    env,
+    ffi::{OsStr, OsString},
+    fs::{self, File},
+    io::{self, ErrorKind, Read},
+    os::unix::{ffi::OsStrExt, fs::MetadataExt, process::CommandExt},
+    path::{Path, PathBuf},
+    process::{self, Command},
+};
+
+/// The file that this process was started from, even after it was replaced or deleted.
+const RUNNING: &str = "/proc/self/exe";
+/// Where `execvp` looks if `PATH` is not set.
+const DEFAULT_PATH: &str = "/bin:/usr/bin";
+/// Linux reads this many bytes of a script to find its interpreter.
+const SHEBANG_MAX: u64 = 256;
+
+/// The path of this very program. An upgrade may have replaced or deleted its file since the start.
+pub fn own_path() -> Result<PathBuf, Failure> {
+    let path = env::current_exe().map_err(|error| Failure::system("find this program", error))?;
+    let identity = |path: &Path| fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));
+    let is_replaced = identity(Path::new(RUNNING)).is_some_and(|running| identity(&path) != Some(running));
+    Ok(if is_replaced { RUNNING.into() } else { path })
+}
+
+/// A command for `program` that gets `signal` when the thread that starts it ends, even by SIGKILL.
+///
+/// The request has to be made between `fork` and `exec`, where only unsafe code can run. So `ios tie` makes it.
+pub fn tied_to_parent(program: &OsStr, signal: Signal) -> Result<Command, Failure> {
+    let mut command = Command::new(own_path()?);
+    command.arg("tie").args([process::id().to_string(), signal.as_raw().to_string()]).arg("--").arg(program);
+    Ok(command)
+}
+
+/// The other half of [`tied_to_parent`]. It returns only if the command cannot be run.
+pub fn exec(parent: u32, signal: i32, command: &[OsString]) -> Failure {
+    #[cfg(target_os = "linux")]
+    if let Err(error) = rustix::process::set_parent_process_death_signal(Signal::from_named_raw(signal)) {
+        return Failure::system("follow the parent process", error);
+    }
+    if std::os::unix::process::parent_id() != parent {
+        crate::signals::exit_by(signal);
+    }
+    cannot_run(command[0].display(), &Command::new(&command[0]).args(&command[1..]).exec())
+}
+
+/// Fails if a program cannot be run. Without this check, a standby would find that out at the failover.
+pub fn check(program: &OsStr) -> Result<(), Failure> {
+    let candidates: Vec<PathBuf> = match program.as_bytes().contains(&b'/') {
+        true => vec![program.into()],
+        false => {
+            let path = env::var_os("PATH").unwrap_or_else(|| DEFAULT_PATH.into());
+            env::split_paths(&path).map(|directory| directory.join(program)).filter(|path| path.is_file()).collect()
+        }
+    };
+    let mut failure = None;
+    for candidate in candidates {
+        match check_file(&candidate) {
+            Ok(()) => return Ok(()),
+            Err(error) => _ = failure.get_or_insert(error),
+        }
+    }
+    Err(failure.unwrap_or_else(|| {
+        let advice = match Path::new(program).is_file() {
+            true => format!("; for the file in this directory, write ./{}", program.display()),
+            false if program.as_bytes().contains(&b' ') => "; for a line of the shell, write: sh -c 'LINE'".to_owned(),
+            false => String::new(),
+        };
+        Failure::new(Exit::CommandNotFound, format!("cannot run {}: not found in PATH{advice}", program.display()))
+    }))
+}
+
+fn check_file(path: &Path) -> Result<(), Failure> {
+    check_executable(path).map_err(|error| cannot_run(path.display(), &error))?;
+    // A program may be executable without being readable.
+    let mut head = Vec::new();
+    let _ = File::open(path).and_then(|file| file.take(SHEBANG_MAX).read_to_end(&mut head));
+    let line = head.strip_prefix(b"#!").and_then(|rest| rest.split(|byte| *byte == b'\n').next()).unwrap_or_default();
+    let Some(interpreter) = line.split(|byte| b" \t".contains(byte)).find(|word| !word.is_empty()) else {
+        return Ok(());
+    };
+    check_executable(Path::new(OsStr::from_bytes(interpreter))).map_err(|error| {
+        cannot_run(format_args!("{}, the interpreter of {}", interpreter.escape_ascii(), path.display()), &error)
+    })
+}
+
+fn check_executable(path: &Path) -> io::Result<()> {
+    if !fs::metadata(path)?.is_file() {
+        return Err(io::Error::other("it is not a regular file"));
+    }
+    Ok(access(path, Access::EXEC_OK)?)
+}
+
+/// The exit codes are those of shells.
+fn cannot_run(program: impl std::fmt::Display, error: &io::Error) -> Failure {
+    let exit = if error.kind() == ErrorKind::NotFound { Exit::CommandNotFound } else { Exit::CannotRun };
+    Failure::new(exit, format!("cannot run {program}: {error}"))
+}

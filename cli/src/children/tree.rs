@@ -1,0 +1,113 @@
+//! Finds and kills the descendants of this process, whatever process group or session they are in.
+//!
+//! A subreaper becomes the parent of every orphan below it. So not even a daemon leaves its tree of processes.
+
+use crate::exit::Failure;
+use ios_core::time::Span;
+use runtime::clock::Clock;
+use rustix::process::{Pid, Signal, kill_process};
+use std::{collections::BTreeMap, fs, thread, time::Duration};
+
+/// A process that is still there this long after SIGKILL is reported.
+const KILL_TIMEOUT: Span = Span::secs(2);
+/// The pause between two rounds of SIGKILL.
+const KILL_INTERVAL: Duration = Duration::from_millis(2);
+/// The same after [`KILL_TIMEOUT`].
+const SURVIVOR_INTERVAL: Duration = Duration::from_millis(200);
+/// A message names at most this many processes.
+const NAMED_MAX: usize = 5;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Process {
+    pub pid: Pid,
+    parent: i32,
+    name: String,
+}
+
+impl Process {
+    /// Parses `/proc/PID/stat`. The name may contain any byte, parentheses too.
+    fn parse(stat: &[u8]) -> Option<Self> {
+        let stat = String::from_utf8_lossy(stat);
+        let (pid, rest) = stat.split_once(" (")?;
+        let (name, rest) = rest.rsplit_once(") ")?;
+        let parent = rest.split(' ').nth(1)?.parse().ok()?;
+        Some(Self { pid: Pid::from_raw(pid.parse().ok()?)?, parent, name: name.to_owned() })
+    }
+}
+
+/// Fails if descendants cannot be found. The `/proc` of another namespace would name the wrong processes.
+pub fn check() -> Result<(), Failure> {
+    let is_own = fs::read_link("/proc/self").is_ok_and(|own| own.as_os_str() == &*std::process::id().to_string());
+    if cfg!(target_os = "linux") && !is_own {
+        let why = "/proc does not show this process; mount it with: mount -t proc proc /proc";
+        return Err(Failure::system("supervise a command", why));
+    }
+    Ok(())
+}
+
+/// Makes this process a subreaper, on systems that have them.
+pub fn adopt_orphans() -> Result<(), Failure> {
+    #[cfg(target_os = "linux")]
+    rustix::process::set_child_subreaper(Some(rustix::process::getpid()))
+        .map_err(|error| Failure::system("become a subreaper", error))?;
+    Ok(())
+}
+
+/// All descendants, parents first and zombies included, except for the `spared` ones and theirs.
+pub fn descendants(spared: &[Process]) -> Vec<Process> {
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let entries = entries.filter(|entry| entry.file_name().as_encoded_bytes().iter().all(u8::is_ascii_digit));
+    let processes = entries.filter_map(|entry| Process::parse(&fs::read(entry.path().join("stat")).ok()?));
+    let mut children: BTreeMap<i32, Vec<Process>> = BTreeMap::new();
+    for process in processes.filter(|process| spared.iter().all(|spared| spared.pid != process.pid)) {
+        children.entry(process.parent).or_default().push(process);
+    }
+    let mut found = children.remove(&std::process::id().cast_signed()).unwrap_or_default();
+    let mut next = 0;
+    while let Some(parent) = found.get(next).map(|process| process.pid.as_raw_pid()) {
+        found.extend(children.remove(&parent).unwrap_or_default());
+        next += 1;
+    }
+    found
+}
+
+/// Kills descendants until `reap` returns that none is left. It gets those that were just killed. If that takes too
+/// long, `report` is called once with the survivors: processes of another user, or ones that hang in the kernel.
+pub fn kill_all(spared: &[Process], mut reap: impl FnMut(&[Process]) -> bool, report: impl FnOnce(String)) {
+    let mut clock = Clock::default();
+    let (timeout, mut report) = (clock.now() + KILL_TIMEOUT, Some(report));
+    loop {
+        let processes = descendants(spared);
+        processes.iter().for_each(|process| _ = kill_process(process.pid, Signal::KILL));
+        if reap(&processes) {
+            return;
+        }
+        if let Some(report) = report.take_if(|_| timeout <= clock.now()) {
+            report(describe(&processes));
+        }
+        #[expect(clippy::disallowed_methods, reason = "only a child announces its end, other descendants do not")]
+        thread::sleep(if report.is_some() { KILL_INTERVAL } else { SURVIVOR_INTERVAL });
+    }
+}
+
+/// Names processes for a message, such as `sleep (pid 17), ssh (pid 18)`.
+pub fn describe(processes: &[Process]) -> String {
+    let name = |process: &Process| format!("{} (pid {})", process.name.escape_debug(), process.pid.as_raw_pid());
+    let names = processes.iter().take(NAMED_MAX).map(name).collect::<Vec<_>>().join(", ");
+    match processes.len() {
+        0 => "a process that /proc does not show".to_owned(),
+        1..=NAMED_MAX => names,
+        count => format!("{names} and {} more", count - NAMED_MAX),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_process_cannot_hide_behind_its_name() {
+        let process = Process::parse(b"17 (a) S 1 (\xff\n) S 16 17 17 0").unwrap();
+        assert_eq!((process.pid.as_raw_pid(), process.parent), (17, 16));
+    }
+}

@@ -1,0 +1,218 @@
+//! Waits for a lock, an election or a semaphore, and runs a command while it is held.
+
+use super::{Event, arguments::Run, once::Period, printable, requests::Requests};
+use crate::{
+    arguments::Global,
+    children::{CommandEvent, Deadline, Ending, GRACE_MAX, Launcher, Policy},
+    exit::{Exit, Failure},
+    output::notice,
+    signals,
+};
+use ios_core::{
+    client::recipes::{Claim, ClaimOptions, End, Holding, Report, Target},
+    time::{Span, Time},
+};
+use runtime::{
+    client::PipelinedClient,
+    clock::{Clock, until},
+};
+use signal_hook::consts::SIGWINCH;
+use std::{
+    ffi::{OsStr, OsString},
+    os::unix::ffi::OsStrExt,
+    sync::mpsc::{Receiver, Sender},
+};
+
+/// The exit code if the command was interrupted because its lock was lost, or about to be.
+const LOST: i32 = 10;
+/// The time between SIGTERM and SIGKILL if the lock was taken away. It is short, because the next holder may run.
+const REVOKED_GRACE: Span = Span::millis(250);
+/// SIGKILL comes a twentieth of the time to live before the lease can end, but at most this long: killing takes time.
+const KILL_MARGIN_MAX: Span = Span::secs(1);
+
+struct Holder<'a> {
+    requests: Requests<'a>,
+    target: Target,
+    arguments: &'a Run,
+    sender: Sender<Event>,
+    events: Receiver<Event>,
+    clock: Clock,
+    started: Time,
+    /// The latest report that the claim is held.
+    holding: Option<Holding>,
+    /// The key just ahead in the queue.
+    behind: Option<Vec<u8>>,
+    /// The last error that was printed.
+    last_error: Option<String>,
+}
+
+/// Returns the exit code. Closing the client releases the claim.
+pub fn run(
+    global: &Global,
+    client: &PipelinedClient,
+    target: Target,
+    arguments: &Run,
+    once_per: Option<Span>,
+) -> Result<i32, Failure> {
+    let grace = Span(arguments.ttl.0 / 3).min(GRACE_MAX);
+    let launcher = Launcher::new(&arguments.command, Policy { grace, allows_daemons: false })?;
+    let (sender, events) = super::events()?;
+    let (requests, mut clock) = (Requests { client, timeout: global.timeout }, Clock::default());
+    let (started, holding, behind, last_error) = (clock.now(), None, None, None);
+    let mut holder =
+        Holder { requests, target, arguments, sender, events, clock, started, holding, behind, last_error };
+    holder.enqueue()?;
+    // The period, and the lease of the claim under which it was begun.
+    let mut period = None;
+    let holding = loop {
+        let holding = match holder.acquire()? {
+            Ok(holding) => holding,
+            Err(signal) => return Ok(128 + signal),
+        };
+        match once_per.filter(|_| period.as_ref().is_none_or(|(_, lease)| *lease != holding.lease)) {
+            // This takes time, so the claim is checked again.
+            Some(length) => period = Some((Period::begin(requests, &holder.target.name, length)?, holding.lease)),
+            None => break holding,
+        }
+    };
+    let ending = holder.supervise(&launcher, &holding)?;
+    if ending.was_interrupted {
+        let code = ending.code;
+        notice(format_args!(
+            "ios: the lock could not be kept, so the command was interrupted; it has ended with {code}"
+        ));
+        return Ok(LOST);
+    }
+    match period {
+        Some((period, _)) if ending.code == 0 => {
+            let requests = Requests { timeout: global.timeout.max(arguments.ttl), ..requests };
+            period.record(requests, &holder.target.value)?;
+        }
+        Some((period, _)) => period.cancel(requests),
+        None => {}
+    }
+    Ok(ending.code)
+}
+
+impl Holder<'_> {
+    fn enqueue(&mut self) -> Result<(), Failure> {
+        (self.holding, self.behind) = (None, None);
+        let options = ClaimOptions { target: Some(self.target.clone()), ttl: self.arguments.ttl, give_up: Time::NEVER };
+        let sender = self.sender.clone();
+        // The receiver is gone only if this program is ending. The same holds for all other senders.
+        let report = move |report| drop(sender.send(Event::Report(report)));
+        let claim = self.requests.client.run_recipe(|_, seed| Claim::new(options, seed), report);
+        claim.map(drop).map_err(|error| Failure::system("create a client", error))
+    }
+
+    fn deadline(&self, holding: &Holding) -> Deadline {
+        let ttl = self.arguments.ttl.0;
+        let kill_at = holding.until - Span(ttl / 20).min(KILL_MARGIN_MAX);
+        Deadline { terminate_at: holding.until - Span(ttl / 3), kill_at }
+    }
+
+    /// Waits until the claim is held for long enough to start the command. The inner error is a signal to stop.
+    fn acquire(&mut self) -> Result<Result<Holding, i32>, Failure> {
+        let wait = if self.arguments.r#try { Span::ZERO } else { self.arguments.wait.unwrap_or(Span::FOREVER) };
+        loop {
+            let now = self.clock.now();
+            let ready = self.holding.clone().filter(|holding| now < self.deadline(holding).terminate_at);
+            let limit = match (&ready, &self.behind) {
+                // Events that have already arrived come first.
+                (Some(_), _) => now,
+                (None, Some(_)) => self.started + wait,
+                // Only the cluster can say that the lock is taken, and it has the usual time to answer.
+                (None, None) => self.started + wait.max(self.requests.timeout),
+            };
+            match self.events.recv_timeout(until(now, limit)) {
+                Ok(Event::Report(report)) => self.report_while_waiting(report, wait)?,
+                Ok(Event::Signal(signal)) if signals::is_stop(signal) => return Ok(Err(signal)),
+                Ok(Event::Signal(SIGWINCH) | Event::Command(_)) => {}
+                Ok(Event::Signal(signal)) => notice(format_args!("{} ignored: no command runs", signals::name(signal))),
+                Err(_) => return ready.map(Ok).ok_or_else(|| self.not_obtained()),
+            }
+        }
+    }
+
+    fn report_while_waiting(&mut self, report: Report, wait: Span) -> Result<(), Failure> {
+        match report {
+            Report::Waiting { behind } => {
+                if wait > Span::ZERO {
+                    notice(format_args!("waiting: {} is ahead", behind.escape_ascii()));
+                }
+                self.behind = Some(behind.to_vec());
+            }
+            Report::Held(holding) | Report::InDoubt(holding) => (self.holding, self.behind) = (Some(holding), None),
+            Report::Repeating { why } => self.retrying(why),
+            Report::Ended(End::Failed(why)) => return Err(Failure::new(Exit::NotDone, format!("not obtained: {why}"))),
+            Report::Ended(_) => {
+                notice("the lock was lost before the command could start; waiting for it again");
+                self.enqueue()?;
+            }
+            Report::Proclaimed { .. } | Report::NotProclaimed { .. } | Report::Leader(_) => {}
+        }
+        Ok(())
+    }
+
+    fn retrying(&mut self, why: String) {
+        if self.last_error.as_ref() != Some(&why) {
+            notice(format_args!("trying again: {why}"));
+            self.last_error = Some(why);
+        }
+    }
+
+    /// The error after the wait. The cluster may have failed since it has named the key ahead, so it is asked again.
+    fn not_obtained(&self) -> Failure {
+        let Some(behind) = &self.behind else {
+            let why = self.last_error.as_deref().unwrap_or("no member answered in time");
+            return Failure::new(Exit::Unreachable, format!("not obtained: {why}"));
+        };
+        match self.requests.get(behind) {
+            Ok(entry) => {
+                let value = entry.map(|entry| entry.value).filter(|value| !value.is_empty());
+                let who = value.map(|value| format!(": {}", printable(&value))).unwrap_or_default();
+                Failure::new(Exit::NotObtained, format!("not obtained: {} is ahead{who}", behind.escape_ascii()))
+            }
+            Err(failure) => Failure::new(Exit::Unreachable, format!("not obtained: {failure}")),
+        }
+    }
+
+    /// Runs the command, and returns when all its processes have ended.
+    fn supervise(&mut self, launcher: &Launcher, holding: &Holding) -> Result<Ending, Failure> {
+        let fence = holding.fence.as_ref().expect("a claim with a target has a fence");
+        let token = OsString::from(fence.token.to_string());
+        let environment = [("IOS_LOCK_TOKEN", token), ("IOS_LOCK_KEY", OsStr::from_bytes(&fence.key).to_owned())];
+        let sender = self.sender.clone();
+        let notify = move |event| drop(sender.send(Event::Command(event)));
+        let command = launcher.start(&environment, self.deadline(holding), notify)?;
+        let (mut is_lost, mut survivors) = (false, None);
+        loop {
+            match self.events.recv().expect("the holder has a sender") {
+                Event::Report(Report::Held(holding)) => command.extend(self.deadline(&holding)),
+                Event::Report(Report::Repeating { why }) => self.retrying(why),
+                Event::Report(Report::Ended(end)) => {
+                    command.stop(REVOKED_GRACE);
+                    is_lost = true;
+                    match end {
+                        End::Failed(why) => notice(format_args!("the lock is lost: {why}")),
+                        _ => notice("the lock is lost"),
+                    }
+                }
+                Event::Report(_) => {}
+                Event::Signal(signal) => command.signal(signal),
+                Event::Command(CommandEvent::Notice(text)) => notice(text),
+                Event::Command(CommandEvent::Survivors(names)) => {
+                    if !is_lost {
+                        notice(format_args!("keeping the lock, because this still runs after SIGKILL: {names}"));
+                    }
+                    survivors = Some(names);
+                }
+                Event::Command(CommandEvent::Ended(ending)) => return Ok(ending),
+            }
+            if let Some(names) = survivors.as_ref().filter(|_| is_lost) {
+                let why = format!("another client may hold the lock, but this still runs after SIGKILL: {names}");
+                return Err(Failure::new(Exit::StillRunning, why));
+            }
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! `ios lock --once-per`: a key records the last successful run, and a lease deletes it when the period is over.
+//!
+//! So the cluster measures the period, and the clocks of the hosts do not matter. The key is read and written under the
+//! lock. The lease is granted before the run, so that the length of a run does not delay the next one.
+
+use super::requests::Requests;
+use crate::{
+    exit::{Exit, Failure},
+    output::notice,
+    shell_commands::quoted,
+};
+use ios_core::{ids::LeaseId, service::store::Operation, time::Span};
+
+/// The records are not below `NAME/`, where they would block the lock.
+const PREFIX: &[u8] = b".ios/once-per/";
+/// A period ends a tenth early, but at most this much.
+const TOLERANCE_MAX: Span = Span::secs(600);
+
+/// A period in which the command has not succeeded yet.
+pub struct Period {
+    key: Vec<u8>,
+    lease: LeaseId,
+}
+
+impl Period {
+    /// Fails with [`Exit::False`] if the command has already succeeded within the period.
+    pub fn begin(requests: Requests<'_>, name: &[u8], length: Span) -> Result<Self, Failure> {
+        let key = [PREFIX, name].concat();
+        if let Some(record) = requests.get(&key)? {
+            let why = format!(
+                "not run: it has already succeeded in this period: {}\nto allow another run: ios delete {}",
+                super::printable(&record.value),
+                quoted(&String::from_utf8_lossy(&key))
+            );
+            return Err(Failure::new(Exit::False, why));
+        }
+        Ok(Self { key, lease: requests.grant(ttl(length))? })
+    }
+
+    /// Records a successful run. `holder` says who has made it.
+    pub fn record(self, requests: Requests<'_>, holder: &[u8]) -> Result<(), Failure> {
+        match requests.execute(Operation::put_with_lease(&self.key, holder, self.lease), |_| Some(())) {
+            Ok(()) => Ok(()),
+            Err(failure) if failure.exit == Exit::False => {
+                notice("the command has run for longer than --once-per, so the next run may begin at once");
+                Ok(())
+            }
+            Err(failure) => {
+                let why = format!("the command has succeeded, but may run again: that is not recorded: {failure}");
+                Err(Failure::new(Exit::Unknown, why))
+            }
+        }
+    }
+
+    pub fn cancel(self, requests: Requests<'_>) {
+        // The lease has no key, and ends by itself if this fails.
+        let _ = requests.revoke(self.lease);
+    }
+}
+
+/// With the full length, a daily job would be skipped whenever it starts a moment earlier than the day before.
+fn ttl(period: Span) -> Span {
+    Span(period.0 - (period.0 / 10).min(TOLERANCE_MAX.0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_period_ends_before_the_next_start_by_cron() {
+        assert_eq!(ttl(Span::secs(60)), Span::secs(54));
+        assert_eq!(ttl(Span::secs(24 * 3600)), Span::secs(24 * 3600 - 600));
+    }
+}

@@ -1,0 +1,144 @@
+//! `ios register`: keeps a key in the store while a command runs.
+//!
+//! Unlike a lock, a registration excludes nobody. So the command runs on during an outage, and the key is written again
+//! if it has expired meanwhile.
+
+use super::{Event, arguments::Register, requests::Requests};
+use crate::{
+    arguments::Global,
+    children::{CommandEvent, Deadline, GRACE_MAX, Launcher, Policy},
+    exit::{Exit, Failure},
+    output::notice,
+    signals,
+};
+use ios_core::{
+    ids::LeaseId,
+    service::store::{Compare, Keys, Operation, Outcome, Relation, Target, Transaction},
+    time::Span,
+};
+use runtime::{
+    client::PipelinedClient,
+    clock::{Clock, until},
+};
+use std::{
+    os::unix::ffi::OsStrExt,
+    sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel},
+    thread,
+};
+
+/// The longest time from the start of a failed renewal to the next attempt.
+const RETRY_AFTER: Span = Span::millis(500);
+
+struct Registration<'a> {
+    key: &'a [u8],
+    value: &'a [u8],
+    ttl: Span,
+    lease: Option<LeaseId>,
+    /// Whether the key was written with the current lease.
+    is_written: bool,
+}
+
+/// Returns the command's exit code.
+pub fn run(global: &Global, client: &PipelinedClient, arguments: &Register) -> Result<i32, Failure> {
+    let launcher = Launcher::new(&arguments.command, Policy { grace: GRACE_MAX, allows_daemons: false })?;
+    let (sender, events) = super::events()?;
+    let requests = Requests { client, timeout: global.timeout };
+    let (key, value) = (arguments.key.as_bytes(), arguments.value.as_bytes());
+    let mut registration = Registration { key, value, ttl: arguments.ttl, lease: None, is_written: false };
+    let result = registration.renew(requests).and_then(|_| {
+        thread::scope(|scope| {
+            let (_running, ended) = channel();
+            let registration = &mut registration;
+            scope.spawn(move || registration.keep(requests, &ended));
+            supervise(&launcher, sender, &events)
+        })
+    });
+    if let Some(Err(failure)) = registration.lease.map(|lease| requests.revoke(lease)) {
+        notice(format_args!("ios: the key may stay until its time to live is over: {failure}"));
+    }
+    result
+}
+
+fn supervise(launcher: &Launcher, sender: Sender<Event>, events: &Receiver<Event>) -> Result<i32, Failure> {
+    for event in events.try_iter() {
+        if let Event::Signal(signal) = event
+            && signals::is_stop(signal)
+        {
+            return Ok(128 + signal);
+        }
+    }
+    let command = launcher.start(&[], Deadline::NEVER, move |event| drop(sender.send(Event::Command(event))))?;
+    loop {
+        match events.recv().expect("the signal handler has a sender") {
+            Event::Signal(signal) => command.signal(signal),
+            Event::Command(CommandEvent::Notice(text)) => notice(text),
+            Event::Command(CommandEvent::Survivors(survivors)) => {
+                let why = format!("the command has ended, but this still runs after SIGKILL: {survivors}");
+                return Err(Failure::new(Exit::StillRunning, why));
+            }
+            Event::Command(CommandEvent::Ended(ending)) => return Ok(ending.code),
+            Event::Report(_) => unreachable!("there is no claim"),
+        }
+    }
+}
+
+impl Registration<'_> {
+    /// Renews the registration three times within its time to live, until the sender of `ended` is dropped.
+    fn keep(&mut self, requests: Requests<'_>, ended: &Receiver<()>) {
+        let (mut clock, interval) = (Clock::default(), Span(self.ttl.0 / 3));
+        let (mut next, mut last_error) = (clock.now() + interval, None);
+        while ended.recv_timeout(until(clock.now(), next)) == Err(RecvTimeoutError::Timeout) {
+            let begun = clock.now();
+            next = begun + interval;
+            match self.renew(requests) {
+                Ok(has_written) => {
+                    if last_error.take().is_some() || has_written {
+                        notice(format_args!("{} is registered again", self.key.escape_ascii()));
+                    }
+                }
+                Err(failure) => {
+                    next = next.min(begun + RETRY_AFTER);
+                    if last_error.replace(failure.exit) != Some(failure.exit) {
+                        notice(format_args!("ios: {failure}. The command runs on; trying again"));
+                    }
+                }
+            }
+        }
+    }
+
+    /// Refreshes or replaces the lease, and writes the key if needed. Returns whether it has written it.
+    fn renew(&mut self, requests: Requests<'_>) -> Result<bool, Failure> {
+        let lease = match self.lease {
+            Some(lease) if requests.refresh(lease)? => lease,
+            _ => {
+                (self.lease, self.is_written) = (None, false);
+                *self.lease.insert(requests.grant(self.ttl)?)
+            }
+        };
+        let key = self.key.escape_ascii();
+        // A new lease takes the key over, for example from a run that has crashed. After that it leaves the key to
+        // later writers, or two of them would overwrite each other for ever.
+        if self.is_written
+            && let Some(entry) = requests.get(self.key)?
+        {
+            let taken = || Failure::new(Exit::False, format!("another client has overwritten {key}"));
+            return if entry.lease == lease { Ok(false) } else { Err(taken()) };
+        }
+        let has_no_lease =
+            Compare { keys: Keys::One(self.key), relation: Relation::Equal, target: Target::Lease(LeaseId::NONE) };
+        let write = Transaction::default()
+            .when(Compare::present(self.key))
+            .when(has_no_lease)
+            .otherwise(Operation::put_with_lease(self.key, self.value, lease));
+        let is_permanent = requests.execute(write.operation(), |outcome| match outcome {
+            Outcome::Branch { held, .. } => Some(held),
+            _ => None,
+        })?;
+        if is_permanent {
+            let why = format!("not done: {key} exists without a lease, and would be deleted; register another key");
+            return Err(Failure::new(Exit::NotDone, why));
+        }
+        self.is_written = true;
+        Ok(true)
+    }
+}

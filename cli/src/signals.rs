@@ -1,0 +1,75 @@
+//! Signal handling for all commands that run for a long time.
+//!
+//! A signal that was ignored when the program started stays ignored, here and in its children: `nohup` and the `&` of a
+//! script rely on that. So every handler is installed through this module.
+
+use crate::{exit::Failure, output::notice};
+use signal_hook::{
+    consts::{SIGABRT, SIGALRM, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGWINCH},
+    iterator::Signals,
+    low_level::{emulate_default_handler, signal_name},
+};
+use std::{
+    fs::{self, File},
+    process,
+    sync::LazyLock,
+    thread,
+};
+
+/// The signals that ask a program to stop.
+pub const STOP: [i32; 3] = [SIGTERM, SIGINT, SIGQUIT];
+/// The signals that ask a service to reload its settings or to reopen its log. Unhandled, they kill it.
+pub const RELOAD: [i32; 3] = [SIGHUP, SIGUSR1, SIGUSR2];
+/// The signals that a wrapper such as `ios lock` passes on to its command.
+pub const FORWARDED: [i32; 9] = [SIGTERM, SIGINT, SIGQUIT, SIGHUP, SIGUSR1, SIGUSR2, SIGALRM, SIGABRT, SIGWINCH];
+
+/// Read before the first handler is installed, because a terminal that has hung up cannot be opened.
+static HAS_TERMINAL: LazyLock<bool> = LazyLock::new(|| File::open("/dev/tty").is_ok());
+
+/// Whether this process ignores a signal. Without `/proc`, the answer is always no.
+pub fn is_ignored(signal: i32) -> bool {
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| u128::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
+    mask.is_some_and(|mask| (mask >> (signal - 1)) & 1 == 1)
+}
+
+/// Calls `handler` on a thread of its own for each of these signals, except for those that are ignored.
+pub fn handle(signals: &[i32], handler: impl FnMut(i32) + Send + 'static) -> Result<(), Failure> {
+    LazyLock::force(&HAS_TERMINAL);
+    let failure = |error| Failure::system("handle signals", error);
+    let mut signals = Signals::new(signals.iter().filter(|signal| !is_ignored(**signal))).map_err(failure)?;
+    let run = move || signals.forever().for_each(handler);
+    thread::Builder::new().name("signals".to_owned()).spawn(run).map(drop).map_err(failure)
+}
+
+/// Whether a signal is meant to stop this program. SIGHUP is if there was a terminal that can hang up. Otherwise it
+/// comes from a reload of the service, which a standby has to survive.
+pub fn is_stop(signal: i32) -> bool {
+    STOP.contains(&signal) || matches!(signal, SIGALRM | SIGABRT) || (signal == SIGHUP && *HAS_TERMINAL)
+}
+
+pub fn name(signal: i32) -> &'static str {
+    signal_name(signal).unwrap_or("a signal")
+}
+
+/// Ends this process as the signal does without a handler, so that a shell sees the cause.
+pub fn exit_by(signal: i32) -> ! {
+    // No signal ends process 1.
+    if process::id() != 1 {
+        let _ = emulate_default_handler(signal);
+    }
+    process::exit(128 + signal)
+}
+
+/// For commands that have nothing to clean up. As process 1 of a container, they would never get an unhandled signal.
+pub fn exit_on_stop() -> Result<(), Failure> {
+    if process::id() == 1 { handle(&STOP, |signal| exit_by(signal)) } else { Ok(()) }
+}
+
+/// Like [`exit_on_stop`], for commands that run as a service: a signal to reload does not end them.
+pub fn exit_only_on_stop() -> Result<(), Failure> {
+    handle(&[STOP, RELOAD].concat(), |signal| match is_stop(signal) {
+        true => exit_by(signal),
+        false => notice(format_args!("{} ignored: there is nothing to reload", name(signal))),
+    })
+}

@@ -1,0 +1,221 @@
+//! What becomes of the processes that `ios` starts: none outlives its lock, or the command that has started it.
+
+use crate::{
+    claims::{Running, command, one_member, outcome, wait_for_lines},
+    fixture::{Cluster, IOS, assert_success, clean, eventually},
+};
+use rustix::process::{Pid, Signal, kill_process};
+use std::{
+    fs,
+    io::Write,
+    os::unix::fs::PermissionsExt,
+    path::Path,
+    process::{Command, Stdio},
+};
+
+/// Starts four jobs that ignore SIGTERM and leave the process group. Each appends its process id to `pids`.
+const ESCAPING: &str = r#"job='trap "" TERM; echo $$ >> pids; exec sleep 60'
+    timeout 60 sh -c "$job" & setsid sh -c "$job" & (setsid sh -c "$job" &); bash -mc 'sh -c "$0"; :' "$job" &
+    until [ "$(cat pids 2> /dev/null | wc -l)" -ge 4 ]; do sleep 0.02; done"#;
+
+/// Waits for `count` process ids in the file `pids`.
+fn wait_for_pids(cluster: &Cluster, count: usize) -> Vec<Pid> {
+    let lines = wait_for_lines(cluster, "pids", count);
+    lines.iter().map(|line| Pid::from_raw(line.parse().unwrap()).unwrap()).collect()
+}
+
+fn is_running(pid: &Pid) -> bool {
+    fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_pid())).is_ok_and(|stat| !stat.contains(") Z "))
+}
+
+/// The only child of a process.
+fn child_of(parent: Pid) -> Pid {
+    let stats =
+        fs::read_dir("/proc").unwrap().filter_map(|entry| fs::read_to_string(entry.ok()?.path().join("stat")).ok());
+    let mut children = stats.filter(|stat| {
+        stat.rsplit_once(") ").and_then(|(_, rest)| rest.split(' ').nth(1)) == Some(&parent.as_raw_pid().to_string())
+    });
+    Pid::from_raw(children.next().unwrap().split(' ').next().unwrap().parse().unwrap()).unwrap()
+}
+
+/// Lets `fault` happen to the holder of a lock, and checks that the next holder finds none of its jobs.
+fn no_job_meets_the_next_holder(fault: impl FnOnce(&mut Cluster, &Running)) -> (Cluster, Running) {
+    let (mut cluster, _) = one_member();
+    let script = format!("{ESCAPING}; until [ -e end ]; do sleep 0.02; done");
+    let holder = Running::start(&cluster, &["lock", "job", "--ttl", "3s", "--", "sh", "-c", &script]);
+    wait_for_pids(&cluster, 4);
+    let check = "for pid in $(cat pids); do kill -9 $pid && exit 1; done; exit 0";
+    let mut next = Running::start(&cluster, &["lock", "job", "--", "sh", "-c", check]);
+    next.wait_for_notice("waiting");
+    fault(&mut cluster, &holder);
+    assert_eq!(next.exit_code(), Some(0), "a job runs beside the next holder");
+    (cluster, holder)
+}
+
+#[test]
+fn descendants_end_before_the_lock_is_released() {
+    let end = |cluster: &mut Cluster, _: &Running| fs::write(cluster.root.path().join("end"), "").unwrap();
+    let (_cluster, mut holder) = no_job_meets_the_next_holder(end);
+    assert_eq!(holder.exit_code(), Some(0));
+    assert!(holder.stderr().contains("ending what it has left running"));
+}
+
+#[test]
+fn descendants_end_when_the_cluster_stops_answering() {
+    let (_cluster, mut holder) = no_job_meets_the_next_holder(|cluster, holder| {
+        cluster.signal(0, Signal::STOP);
+        holder.wait_for_notice("the command was interrupted");
+        cluster.signal(0, Signal::CONT);
+    });
+    assert_eq!(holder.exit_code(), Some(10));
+}
+
+#[test]
+fn descendants_end_when_the_holder_is_killed() {
+    no_job_meets_the_next_holder(|_, holder| holder.signal(Signal::KILL));
+}
+
+#[test]
+fn descendants_end_when_the_holder_is_stopped() {
+    let (_cluster, mut holder) = no_job_meets_the_next_holder(|_, holder| holder.signal(Signal::STOP));
+    holder.signal(Signal::CONT);
+    assert_eq!(holder.exit_code(), Some(10));
+}
+
+#[test]
+fn descendants_end_when_the_guard_is_killed() {
+    let kill = |_: &mut Cluster, holder: &Running| kill_process(child_of(holder.pid()), Signal::KILL).unwrap();
+    assert_eq!(no_job_meets_the_next_holder(kill).1.exit_code(), Some(128 + 9));
+}
+
+#[test]
+fn the_command_ends_when_holder_and_guard_are_killed_together() {
+    let (cluster, _) = one_member();
+    let holder =
+        Running::start(&cluster, &["lock", "job", "--", "setsid", "sh", "-c", "echo $$ > pids; exec sleep 60"]);
+    let job = wait_for_pids(&cluster, 1)[0];
+    holder.signal(Signal::STOP);
+    kill_process(child_of(holder.pid()), Signal::KILL).unwrap();
+    holder.signal(Signal::KILL);
+    eventually("the command ends", || !is_running(&job));
+}
+
+#[test]
+fn a_lock_that_is_not_refreshed_sends_sigterm_and_never_counts_as_success() {
+    let (mut cluster, _) = one_member();
+    let script = "trap 'echo > terminated; exit 0' TERM; echo > held; sleep 60 & wait";
+    let mut holder =
+        Running::start(&cluster, &["lock", "job", "--ttl", "3s", "--timeout", "200ms", "--", "sh", "-c", script]);
+    wait_for_lines(&cluster, "held", 1);
+    cluster.kill(0);
+    assert_eq!(holder.exit_code(), Some(10));
+    wait_for_lines(&cluster, "terminated", 1);
+}
+
+#[test]
+fn a_process_that_cannot_be_killed_keeps_the_lock_and_is_reported() {
+    let (cluster, _) = one_member();
+    // With this library, `kill` fails as it does for a process that `sudo` has started.
+    let source = "#include <errno.h>\nint kill(int pid, int signal) { errno = EPERM; return -1; }";
+    fs::write(cluster.root.path().join("refuse.c"), source).unwrap();
+    let mut cc = Command::new("cc");
+    cc.args(["-shared", "-fPIC", "-o", "refuse.so", "refuse.c"]).current_dir(cluster.root.path());
+    assert_success(&cc.output().unwrap());
+    let mut lock = command(&cluster, &["lock", "job", "--ttl", "3s", "--", "sh", "-c", "sleep 60 & echo $! > pids"]);
+    let mut holder =
+        Running::spawn(lock.env("LD_PRELOAD", cluster.root.path().join("refuse.so")).stdout(Stdio::null()));
+    let job = wait_for_pids(&cluster, 1)[0];
+    holder.wait_for_notice(&format!("keeping the lock, because this still runs after SIGKILL: sleep (pid {job})"));
+    assert_eq!(outcome(&cluster, &["lock", "job", "--try", "--", "true"]).0, 9);
+    cluster.ios(&["delete", "--prefix", "job/"]);
+    assert_eq!(holder.exit_code(), Some(13));
+    kill_process(job, Signal::KILL).unwrap();
+}
+
+#[test]
+fn a_command_that_cannot_run_is_an_error_before_the_wait() {
+    // No member runs, so a command that waits never ends.
+    let cluster = Cluster::prepare(1, "");
+    let root = cluster.root.path();
+    fs::write(root.join("plain"), "").unwrap();
+    fs::write(root.join("my-job"), "#!/no/such/shell\n").unwrap();
+    fs::set_permissions(root.join("my-job"), fs::Permissions::from_mode(0o755)).unwrap();
+    for (program, code, why) in [
+        ("no-such-program", 127, "not found in PATH"),
+        ("my-job", 127, "write ./my-job"),
+        ("./my-job", 127, "/no/such/shell, the interpreter"),
+        ("./plain", 126, "Permission denied"),
+        ("/", 126, "not a regular file"),
+    ] {
+        for claim in [["elect", "a", "b"], ["register", "a", "b"]] {
+            let (actual, error) = outcome(&cluster, &[&claim[..], &["--", program]].concat());
+            assert!(actual == code && error.contains(why), "{program}: {actual}: {error}");
+        }
+    }
+}
+
+#[test]
+fn a_standby_takes_over_after_its_program_and_its_directory_were_replaced() {
+    let (cluster, _) = one_member();
+    let holder = Running::start(&cluster, &["lock", "job", "--", "sh", "-c", "echo > held; sleep 60"]);
+    wait_for_lines(&cluster, "held", 1);
+    let (program, directory) = (cluster.root.path().join("ios"), cluster.root.path().join("release"));
+    copy_program(&program);
+    fs::create_dir(&directory).unwrap();
+    let mut standby = Command::new(&program);
+    clean(&mut standby);
+    standby.args(command(&cluster, &["lock", "job", "--", "touch", "led"]).get_args()).current_dir(&directory);
+    let mut standby = Running::spawn(&mut standby);
+    standby.wait_for_notice("waiting");
+    fs::remove_file(&program).unwrap();
+    fs::write(&program, "another version").unwrap();
+    fs::remove_dir(&directory).unwrap();
+    fs::create_dir(&directory).unwrap();
+    holder.signal(Signal::TERM);
+    assert_eq!(standby.exit_code(), Some(0));
+    assert!(directory.join("led").exists());
+}
+
+/// A file that this process has open for writing could be inherited by another test's child, and then cannot be run.
+fn copy_program(to: &Path) {
+    assert_success(&Command::new("cp").arg(IOS).arg(to).output().unwrap());
+}
+
+#[test]
+fn the_command_of_a_watch_ends_with_it_but_a_service_that_it_has_started_stays() {
+    let (cluster, _) = one_member();
+    for signal in [Signal::TERM, Signal::KILL] {
+        let _ = fs::remove_file(cluster.root.path().join("pids"));
+        let script = "timeout 60 sh -c 'echo $$ >> pids; exec sleep 60' & [ $IOS_EVENT = start ] || wait";
+        let mut watch = Running::start(&cluster, &["watch", "conf/", "--exec", script]);
+        wait_for_pids(&cluster, 1);
+        cluster.ios(&["put", "conf/a", "1"]);
+        let [service, job] = wait_for_pids(&cluster, 2)[..] else { panic!("two runs") };
+        watch.signal(signal);
+        assert_eq!(watch.exit_code(), None);
+        eventually("the job ends", || !is_running(&job));
+        assert!(is_running(&service));
+        kill_process(service, Signal::KILL).unwrap();
+    }
+}
+
+#[test]
+fn a_command_of_the_interactive_client_ends_with_the_client() {
+    let (cluster, _) = one_member();
+    fs::write(cluster.root.path().join("job"), "echo $$ > pids; exec sleep 60").unwrap();
+    let mut client = Running::spawn(command(&cluster, &["repl"]).stdin(Stdio::piped()).stdout(Stdio::null()));
+    client.0.stdin.as_ref().unwrap().write_all(b"lock job -- sh job\n").unwrap();
+    let job = wait_for_pids(&cluster, 1)[0];
+    client.signal(Signal::KILL);
+    assert_eq!(client.exit_code(), None);
+    eventually("the job ends", || !is_running(&job));
+}
+
+#[test]
+fn a_command_gets_the_standard_input_and_no_descriptor_of_the_guard() {
+    let (cluster, _) = one_member();
+    let script = "cat; ls /proc/$$/fd";
+    let run = |command: &mut Command| command.stdin(fs::File::open(cluster.config()).unwrap()).output().unwrap().stdout;
+    let guarded = run(&mut command(&cluster, &["lock", "job", "--", "sh", "-c", script]));
+    assert_eq!(String::from_utf8(guarded), String::from_utf8(run(Command::new("sh").args(["-c", script]))));
+}
