@@ -3,6 +3,7 @@
 pub mod arguments;
 mod dump;
 mod etcd;
+mod exec;
 mod leases;
 mod lists;
 mod transactions;

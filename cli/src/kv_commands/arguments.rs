@@ -355,8 +355,9 @@ pub struct Watch {
     /// Begin with the changes of this revision. By default, only changes after the start of the command count
     #[arg(long, visible_alias = "rev", value_name = "REVISION")]
     pub from: Option<u64>,
-    /// Run this shell command after changes, in place of printing them. It runs once at a time; changes meanwhile lead
-    /// to one more run. IOS_REVISION is the revision of the latest change
+    /// Run this shell command at the start and after changes, in place of printing them. It runs once at a time;
+    /// changes meanwhile lead to one more run, and a failed run is retried. IOS_EVENT (start, put or delete), IOS_KEY
+    /// and IOS_REVISION describe the latest change
     #[arg(long, value_name = "COMMAND")]
     pub exec: Option<OsString>,
 }

@@ -1,32 +1,27 @@
 //! `ios watch`: prints changes as they happen, or runs a command after them.
 
-use super::{arguments::Watch as Arguments, insert_bytes, insert_marks, text};
+use super::{arguments::Watch as Arguments, exec::Runner, insert_bytes, insert_marks, text};
 use crate::{
     arguments::{Format, Global},
     connection::{Connection, check_ports, endpoints},
     exit::{Exit, Failure},
     output::{aligned, data, field, notice},
+    signals,
 };
+use bytes::Bytes;
 use ios_core::{
     client::WatchEnd,
     ids::Revision,
+    message::Refusal,
     service::{
         Access,
         store::{Event, Keys, List, Operation, Pair, Watch, request::encode},
     },
+    time::Span,
 };
 use runtime::client::Watched;
 use serde_json::{Map, Value};
-use std::{
-    ffi::OsStr,
-    os::unix::ffi::OsStrExt,
-    process::{Command, ExitStatus},
-    sync::mpsc::{Receiver, TryRecvError, channel},
-    thread,
-};
-
-/// The variable that tells the command of `--exec` the revision of the latest change.
-const REVISION: &str = "IOS_REVISION";
+use std::{ffi::OsStr, os::unix::ffi::OsStrExt};
 
 /// Watches until an error or a signal ends it.
 pub fn run(connection: &mut Connection, global: &Global, arguments: &Arguments) -> Result<Exit, Failure> {
@@ -35,89 +30,88 @@ pub fn run(connection: &mut Connection, global: &Global, arguments: &Arguments) 
         (Some(key), _) => Keys::One(key.as_bytes()),
         (None, prefix) => Keys::with_prefix(arguments.flag.always(prefix.as_ref())?, b"", &mut end),
     };
+    if let Some(command) = &arguments.exec {
+        return run_command(connection, keys, arguments.from.map(Revision), command);
+    }
+    signals::exit_on_stop()?;
     let from = match arguments.from {
         Some(revision) => check_ports(&endpoints(global)?).map(|()| Revision(revision))?,
         None => latest(connection, keys)?.next(),
     };
-    let watch = Watch { previous: global.output == Some(Format::Json), ..Watch::new(keys) };
-    connection.client.watch(watch.to_bytes(), from);
-    notice(format_args!("watching from revision {from}"));
+    begin(connection, Watch { previous: global.output == Some(Format::Json), ..Watch::new(keys) }, from);
     let mut printer = Printer { format: global.output.unwrap_or(Format::Simple), widths: None };
-    let mut runner = arguments.exec.as_deref().map(Runner::new);
     loop {
-        let watched = connection.client.watched(None).map_err(|error| Failure::system("wait for events", error))?;
-        match watched {
-            Some(Watched::Events { payload, .. }) => {
-                let events = List::<Event<'_>>::new(&payload);
-                let wrong = || Failure::new(Exit::Error, "invalid answer: not a list of events");
-                let events: Vec<Event<'_>> = events.into_iter().collect::<Option<_>>().ok_or_else(wrong)?;
-                match (&mut runner, events.last()) {
-                    (_, None) => {}
-                    (Some(runner), Some(event)) => runner.changed = Some(event.revision),
-                    (None, Some(_)) => data(&printer.print(&events))?,
-                }
-            }
-            Some(Watched::Ended { why: WatchEnd::Refused(refusal), .. }) => {
-                return Err(Failure::new(Exit::NotDone, format!("cannot watch from revision {from}: {refusal}")));
-            }
-            Some(Watched::Ended { why: WatchEnd::Closed, .. }) => unreachable!("the client is open"),
-            // The command of `--exec` has ended.
-            None => {}
-        }
-        if let Some(runner) = &mut runner {
-            runner.proceed(connection)?;
+        match next(connection, None)? {
+            Ok(payload) => match &decode(&payload)?[..] {
+                [] => {}
+                events => data(&printer.print(events))?,
+            },
+            Err(refusal) => return Err(refused(from, &refusal)),
         }
     }
+}
+
+/// Runs the command of `--exec` at the start, because changes may have been missed before it, and after changes.
+fn run_command(
+    connection: &mut Connection,
+    keys: Keys<'_>,
+    from: Option<Revision>,
+    command: &OsStr,
+) -> Result<Exit, Failure> {
+    let key = if let Keys::One(key) = keys { key } else { b"" };
+    let revision = latest(connection, keys)?;
+    let mut runner = Runner::new(command, connection)?;
+    let from = from.unwrap_or(revision.next());
+    runner.trigger("start", key, revision);
+    begin(connection, Watch::new(keys), from);
+    loop {
+        let timeout = runner.proceed()?;
+        match next(connection, timeout)? {
+            Ok(payload) => {
+                if let Some(event) = decode(&payload)?.last() {
+                    runner.trigger(name(event.deleted), event.pair.key, event.revision);
+                }
+            }
+            // The command needs only the latest state. That is at least as new as the oldest one that is kept.
+            Err(Refusal::Compacted { oldest }) => {
+                notice("changes were missed, because they are compacted; the command runs as at the start");
+                let revision = latest(connection, keys).unwrap_or(oldest);
+                runner.trigger("start", key, revision);
+                begin(connection, Watch::new(keys), revision.next());
+            }
+            Err(refusal) => return Err(refused(from, &refusal)),
+        }
+    }
+}
+
+fn begin(connection: &mut Connection, watch: Watch<'_>, from: Revision) {
+    connection.client.watch(watch.to_bytes(), from);
+    notice(format_args!("watching from revision {from}"));
+}
+
+/// Waits for encoded events. There are none after the timeout, or if the client's waker was used.
+fn next(connection: &mut Connection, timeout: Option<Span>) -> Result<Result<Bytes, Refusal>, Failure> {
+    Ok(match connection.client.watched(timeout).map_err(|error| Failure::system("wait for events", error))? {
+        Some(Watched::Events { payload, .. }) => Ok(payload),
+        Some(Watched::Ended { why: WatchEnd::Refused(refusal), .. }) => Err(refusal),
+        Some(Watched::Ended { why: WatchEnd::Closed, .. }) => unreachable!("the client is open"),
+        None => Ok(Bytes::new()),
+    })
+}
+
+fn decode(payload: &[u8]) -> Result<Vec<Event<'_>>, Failure> {
+    let events = List::<Event<'_>>::new(payload).into_iter().collect::<Option<_>>();
+    events.ok_or_else(|| Failure::new(Exit::Error, "invalid answer: not a list of events"))
+}
+
+fn refused(from: Revision, refusal: &Refusal) -> Failure {
+    Failure::new(Exit::NotDone, format!("cannot watch from revision {from}: {refusal}"))
 }
 
 /// The current revision. A watch that starts after it misses no later change.
 fn latest(connection: &mut Connection, keys: Keys<'_>) -> Result<Revision, Failure> {
     let request = encode(&[Operation::get(keys.first())]).map_err(|bad| Failure::new(Exit::Usage, bad.to_string()))?;
     Ok(connection.ask(Access::Read, request)?.revision)
-}
-
-/// Runs a command after changes, one at a time. Changes during a run lead to one more run.
-struct Runner<'a> {
-    command: &'a OsStr,
-    /// The latest change since the last run started.
-    changed: Option<Revision>,
-    running: Option<Receiver<std::io::Result<ExitStatus>>>,
-}
-
-impl<'a> Runner<'a> {
-    fn new(command: &'a OsStr) -> Self {
-        Self { command, changed: None, running: None }
-    }
-
-    fn proceed(&mut self, connection: &Connection) -> Result<(), Failure> {
-        let run = |error| Failure::system(&format!("run {}", self.command.display()), error);
-        match self.running.as_ref().map(Receiver::try_recv) {
-            Some(Err(TryRecvError::Empty)) => return Ok(()),
-            Some(Ok(ended)) => {
-                let status = ended.map_err(run)?;
-                if !status.success() {
-                    notice(format_args!("{}: {status}", self.command.display()));
-                }
-            }
-            Some(Err(TryRecvError::Disconnected)) | None => {}
-        }
-        self.running = None;
-        if let Some(revision) = self.changed.take() {
-            let mut command = Command::new("sh");
-            command.arg("-c").arg(self.command).env(REVISION, revision.to_string());
-            let mut child = command.spawn().map_err(run)?;
-            let (sender, receiver) = channel();
-            let waker = connection.client.waker();
-            #[expect(clippy::disallowed_methods, reason = "waits for the command")]
-            thread::spawn(move || {
-                // The receiver and the waker are gone only if this program is ending.
-                let _ = sender.send(child.wait());
-                let _ = waker.wake();
-            });
-            self.running = Some(receiver);
-        }
-        Ok(())
-    }
 }
 
 struct Printer {

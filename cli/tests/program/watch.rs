@@ -1,9 +1,12 @@
 //! `ios watch` and the watches of the Rust client, at real members.
 
 use crate::{
+    claims::{Running, one_member, wait_for_lines},
     fixture::{Cluster, eventually},
     readme::transcript,
 };
+use ios_core::time::Span;
+use runtime::client::Store;
 use std::{
     fs,
     io::{BufRead, BufReader, Lines},
@@ -79,26 +82,45 @@ fn a_watch_prints_each_change_once_while_members_are_restarted() {
 }
 
 #[test]
-fn a_command_runs_after_changes_and_once_for_all_that_come_meanwhile() {
-    let cluster = Cluster::start(1, "");
-    cluster.leader();
-    let (runs, go) = (cluster.root.path().join("runs"), cluster.root.path().join("go"));
-    let script =
-        format!("echo $IOS_REVISION >> {}; until [ -e {} ]; do sleep 0.01; done", runs.display(), go.display());
-    let _watching = Watching::start(&cluster, &["conf/", "--exec", &script]);
-    let lines = || fs::read_to_string(&runs).unwrap_or_default().lines().count();
+fn a_command_runs_at_the_start_and_once_for_all_changes_during_a_run() {
+    let (cluster, _) = one_member();
     cluster.ios(&["put", "conf/a", "1"]);
-    eventually("the command runs", || lines() == 1);
-    for value in ["2", "3", "4"] {
-        cluster.ios(&["put", "conf/a", value]);
+    let script = "echo $IOS_EVENT,$IOS_KEY,$IOS_REVISION >> runs; until [ -e go ]; do sleep 0.01; done";
+    let _watching = Running::start(&cluster, &["watch", "conf/", "--exec", script]);
+    let runs = |count| wait_for_lines(&cluster, "runs", count);
+    let first: u64 = runs(1)[0].strip_prefix("start,,").unwrap().parse().unwrap();
+    for key in ["conf/a", "conf/b", "conf/c"] {
+        cluster.ios(&["put", key, "2"]);
     }
-    assert_eq!(lines(), 1, "one command at a time");
-    fs::write(&go, "").unwrap();
-    eventually("the command runs again", || lines() == 2);
-    cluster.ios(&["put", "conf/a", "5"]);
-    eventually("the command runs a third time", || lines() == 3);
-    let revisions: Vec<u64> = fs::read_to_string(&runs).unwrap().lines().map(|line| line.parse().unwrap()).collect();
-    assert_eq!([revisions[1] - revisions[0], revisions[2] - revisions[1]], [3, 1]);
+    assert_eq!(runs(1).len(), 1, "one command at a time");
+    fs::write(cluster.root.path().join("go"), "").unwrap();
+    assert_eq!(runs(2)[1], format!("put,conf/c,{}", first + 3));
+    cluster.ios(&["delete", "conf/a"]);
+    assert_eq!(runs(3)[2], format!("delete,conf/a,{}", first + 4));
+    let store = Store::new(&cluster.client_addresses(), Span::secs(20)).unwrap();
+    store.put(b"conf/\0", b"").unwrap();
+    assert_eq!(runs(4)[3], format!(r"put,conf/\x00,{}", first + 5));
+}
+
+#[test]
+fn a_failed_command_is_retried_with_backoff() {
+    let (cluster, _) = one_member();
+    let watching = Running::start(&cluster, &["watch", "conf/", "--exec", "echo >> runs; exit 7"]);
+    watching.wait_for_notice("exit code 7; it runs again in 1s");
+    watching.wait_for_notice("exit code 7; it runs again in 2s");
+    wait_for_lines(&cluster, "runs", 2);
+}
+
+#[test]
+fn a_command_goes_on_after_changes_that_are_compacted() {
+    let (cluster, _) = one_member();
+    (0..4).for_each(|_| _ = cluster.ios(&["put", "conf/a", "1"]));
+    let latest: serde_json::Value = serde_json::from_str(&cluster.ios(&["get", "conf/a", "-o", "json"])).unwrap();
+    cluster.ios(&["compact", &latest["revision"].to_string()]);
+    let watching = Running::start(&cluster, &["watch", "conf/", "--from", "1", "--exec", "echo $IOS_KEY >> runs"]);
+    watching.wait_for_notice("changes were missed");
+    cluster.ios(&["put", "conf/b", "1"]);
+    eventually("the command gets the key", || wait_for_lines(&cluster, "runs", 1).contains(&"conf/b".to_owned()));
 }
 
 #[test]
@@ -120,7 +142,7 @@ fn the_transcripts_of_the_page_about_watches_are_real() {
 #[test]
 fn every_deletion_of_a_large_revision_has_its_previous_value() {
     let cluster = Cluster::start(1, "");
-    let store = runtime::client::Store::new(&[cluster.client_address(0)], ios_core::time::Span::secs(15)).unwrap();
+    let store = Store::new(&[cluster.client_address(0)], Span::secs(15)).unwrap();
     (0..9).for_each(|key| _ = store.put(format!("big/{key}").as_bytes(), &vec![b'v'; 600_000]).unwrap());
     let mut watching = Watching::start(&cluster, &["big/", "-o", "json"]);
     cluster.ios(&["txn", "delete --prefix big/"]);

@@ -1,0 +1,137 @@
+//! Runs the command of `ios watch --exec`: one run at a time, and again with backoff until a run succeeds.
+
+use crate::{
+    children::{CommandEvent, Deadline, GRACE_MAX, GuardedCommand, Launcher, Policy},
+    connection::Connection,
+    exit::{Exit, Failure},
+    output::notice,
+    signals,
+};
+use ios_core::{
+    ids::Revision,
+    time::{Span, Time},
+};
+use runtime::clock::Clock;
+use std::{
+    ffi::{OsStr, OsString},
+    os::unix::ffi::OsStringExt,
+    sync::{
+        Arc,
+        mpsc::{Receiver, channel},
+    },
+};
+
+/// The pause after the first failed run. It doubles with each further one.
+const BACKOFF_MIN: Span = Span::secs(1);
+const BACKOFF_MAX: Span = Span::secs(60);
+
+enum Event {
+    Signal(i32),
+    Command(CommandEvent),
+}
+
+pub struct Runner {
+    launcher: Launcher,
+    /// Queues an event, and ends the wait of the watch.
+    notify: Arc<dyn Fn(Event) + Send + Sync>,
+    events: Receiver<Event>,
+    clock: Clock,
+    /// The variables that describe the latest change.
+    environment: Vec<(&'static str, OsString)>,
+    /// When the next run is due, if one is needed.
+    due: Option<Time>,
+    backoff: Span,
+    running: Option<GuardedCommand>,
+    /// The signal by which this program ends when the run has ended.
+    stopped_by: Option<i32>,
+}
+
+impl Runner {
+    pub fn new(command: &OsStr, connection: &Connection) -> Result<Self, Failure> {
+        // The command may well start a service, which has to stay.
+        let policy = Policy { grace: GRACE_MAX, allows_daemons: true };
+        let launcher = Launcher::new(&["sh".into(), "-c".into(), command.into()], policy)?;
+        let ((sender, events), waker) = (channel(), connection.client.waker());
+        // The receiver and the waker are gone only if this program is ending.
+        let notify = Arc::new(move |event| drop((sender.send(event), waker.wake())));
+        let forward = notify.clone();
+        signals::handle(&signals::FORWARDED, move |signal| forward(Event::Signal(signal)))?;
+        Ok(Self {
+            launcher,
+            notify,
+            events,
+            clock: Clock::default(),
+            environment: Vec::new(),
+            due: None,
+            backoff: BACKOFF_MIN,
+            running: None,
+            stopped_by: None,
+        })
+    }
+
+    /// Asks for a run as soon as possible. It does not wait for a backoff: the change may mend what has failed.
+    pub fn trigger(&mut self, event: &str, key: &[u8], revision: Revision) {
+        // A variable cannot hold a zero byte.
+        let key = key.split(|byte| *byte == 0).collect::<Vec<_>>().join(&br"\x00"[..]);
+        self.environment = vec![
+            ("IOS_EVENT", event.into()),
+            ("IOS_KEY", OsString::from_vec(key)),
+            ("IOS_REVISION", revision.to_string().into()),
+        ];
+        self.due = Some(Time::ZERO);
+    }
+
+    /// Handles signals and the end of a run, and starts a run that is due. Returns the time until the next one.
+    pub fn proceed(&mut self) -> Result<Option<Span>, Failure> {
+        while let Ok(event) = self.events.try_recv() {
+            self.handle(event)?;
+        }
+        if self.running.is_some() {
+            return Ok(None);
+        }
+        if let Some(signal) = self.stopped_by {
+            signals::exit_by(signal);
+        }
+        let now = self.clock.now();
+        if self.due.take_if(|due| *due <= now).is_some() {
+            let notify = self.notify.clone();
+            match self.launcher.start(&self.environment, Deadline::NEVER, move |event| notify(Event::Command(event))) {
+                Ok(command) => self.running = Some(command),
+                Err(failure) => self.retry(&failure.message),
+            }
+        }
+        Ok(self.due.map(|due| due.since(now)))
+    }
+
+    fn handle(&mut self, event: Event) -> Result<(), Failure> {
+        match event {
+            Event::Signal(signal) if signals::is_stop(signal) => {
+                self.stopped_by = Some(signal);
+                self.running.iter().for_each(|command| command.stop(GRACE_MAX));
+            }
+            Event::Signal(signal) => self.running.iter().for_each(|command| command.signal(signal)),
+            Event::Command(CommandEvent::Notice(text)) => notice(text),
+            Event::Command(CommandEvent::Survivors(names)) => {
+                return Err(Failure::new(Exit::StillRunning, format!("still running after SIGKILL: {names}")));
+            }
+            Event::Command(CommandEvent::Ended(ending)) => {
+                self.running = None;
+                if ending.code == 0 {
+                    self.backoff = BACKOFF_MIN;
+                } else if self.stopped_by.is_none() {
+                    self.retry(&format!("the command has failed with exit code {}", ending.code));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn retry(&mut self, why: &str) {
+        match self.due {
+            Some(_) => notice(format_args!("{why}; it runs again for a later change")),
+            None => notice(format_args!("{why}; it runs again in {}", self.backoff)),
+        }
+        self.due.get_or_insert(self.clock.now() + self.backoff);
+        self.backoff = self.backoff.times(2).min(BACKOFF_MAX);
+    }
+}
