@@ -29,6 +29,7 @@ use ios_core::{
             request::{check, encode},
         },
     },
+    time::Span,
 };
 use ios_gateway::export::insert_bytes;
 use serde_json::{Map, Value, json};
@@ -78,6 +79,7 @@ pub fn run(global: &Global, command: &KvCommand) -> Result<Exit, Failure> {
             Some(prefix) => lists::delete(&mut connection, global, prefix),
             None => one(&mut connection, global, command, &value),
         },
+        KvCommand::Put { ttl: Some(ttl), .. } => put_with_ttl(&mut connection, global, command, &value, *ttl),
         _ => one(&mut connection, global, command, &value),
     };
     connection.close();
@@ -120,6 +122,26 @@ fn one(connection: &mut Connection, global: &Global, command: &KvCommand, value:
         notice(remark);
     }
     Ok(printed.exit)
+}
+
+/// Runs `ios put` with a new lease.
+fn put_with_ttl(
+    connection: &mut Connection,
+    global: &Global,
+    put: &KvCommand,
+    value: &[u8],
+    ttl: Span,
+) -> Result<Exit, Failure> {
+    let (mut put, granted) = (put.clone(), leases::grant(connection, ttl)?);
+    if let KvCommand::Put { lease, .. } = &mut put {
+        *lease = Some(Attach::To(granted));
+    }
+    let result = one(connection, global, &put, value);
+    if matches!(result, Err(Failure { exit: Exit::NotDone, .. })) {
+        // The lease has no key, and ends by itself if this fails.
+        let _ = leases::ask(connection, Operation::Revoke { lease: granted });
+    }
+    result
 }
 
 /// The value that `ios put` writes; empty for other commands.

@@ -123,6 +123,8 @@ fn the_spellings_of_etcdctl_and_redis_cli_mean_the_same() {
         ("SET k KEY NX", "cas --absent k KEY"),
         ("setnx k v", "cas --absent k v"),
         ("set k v keepttl", "put k v --lease keep"),
+        ("SET k v EX 60", "put k v --ttl 60s"),
+        ("setex k 60 v", "put k v --ttl 60s"),
         ("incrby k 3", "incr k 3"),
         ("decr k", "incr k -1"),
         ("decrby k 3", "incr k -3"),

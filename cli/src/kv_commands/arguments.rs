@@ -1,7 +1,7 @@
 //! The command line of the commands about keys, leases and revisions.
 
 use crate::{
-    arguments::span_or_zero,
+    arguments::{span_or_zero, ttl},
     config::check_address,
     exit::{Exit, Failure},
 };
@@ -39,7 +39,7 @@ pub enum KvCommand {
     /// Write a value under a key
     #[command(before_help = "Examples:\n  ios put greeting 'hello, world'\n  ios put photo --file photo.png\n  \
                              date | ios put now --file -\n  ios put temperature -- -5\n  \
-                             ios put worker/7 busy --lease $(ios lease grant 10s)")]
+                             ios put worker/7 busy --ttl 10s")]
     #[command(visible_alias = "set")]
     Put {
         /// Key to write
@@ -53,6 +53,9 @@ pub enum KvCommand {
         /// Delete the key when this lease ends; `keep` leaves the key's lease as it is
         #[arg(long, value_name = "ID", value_parser = attach)]
         lease: Option<Attach>,
+        /// Delete the key after this time, unless it is written again. The key gets a new lease of its own
+        #[arg(long, value_name = "TIME", value_parser = ttl, conflicts_with = "lease")]
+        ttl: Option<Span>,
         /// Create a new key: KEY and a number that grows with every write. Print its name
         #[arg(long)]
         sequential: bool,

@@ -40,8 +40,17 @@ pub fn run(connection: &mut Connection, global: &Global, command: &LeaseCommand)
     Ok(Exit::Ok)
 }
 
+/// Creates a lease for a write that follows.
+pub fn grant(connection: &mut Connection, ttl: Span) -> Result<LeaseId, Failure> {
+    let answer = ask(connection, Operation::Grant { lease: LeaseId::NONE, ttl }).map_err(Failure::of_preparation)?;
+    match outcome_of(&answer.reply)? {
+        Outcome::Granted { lease, .. } => Ok(lease),
+        _ => Err(Failure::new(Exit::Error, "invalid answer: it does not belong to the command")),
+    }
+}
+
 /// Sends a request with one operation. A lease that does not exist is an error.
-fn ask(connection: &mut Connection, operation: Operation<'_>) -> Result<Answer, Failure> {
+pub fn ask(connection: &mut Connection, operation: Operation<'_>) -> Result<Answer, Failure> {
     let request = encode(&[operation]).expect("one operation is a request");
     let answer = connection.ask(check(&request).expect("it was encoded here"), request)?;
     match Reply::decode(&answer.reply) {

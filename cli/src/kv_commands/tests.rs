@@ -57,7 +57,7 @@ fn get(key: &str) -> KvCommand {
 }
 
 fn put(key: &str, value: &str) -> KvCommand {
-    KvCommand::Put { key: key.into(), value: Some(value.into()), file: None, lease: None, sequential: false }
+    KvCommand::Put { key: key.into(), value: Some(value.into()), file: None, lease: None, ttl: None, sequential: false }
 }
 
 fn delete(key: &str) -> KvCommand {

@@ -46,6 +46,7 @@ mod recover;
 mod linearizability;
 mod rust_claims;
 mod rust_client;
+mod service_registration;
 mod startup;
 mod store_commands;
 mod tls;

@@ -1,0 +1,69 @@
+//! Keys that end by themselves: `ios register` and `ios put --ttl`.
+
+use crate::{
+    claims::{Running, one_member, outcome, wait_for_lines},
+    fixture::{Cluster, IOS, eventually},
+};
+use rustix::process::Signal;
+use serde_json::Value;
+
+/// The key `web` with its value and lease.
+fn entry(cluster: &Cluster) -> Value {
+    serde_json::from_slice(&cluster.command(&["get", "web", "-o", "json"]).output().unwrap().stdout).unwrap_or_default()
+}
+
+#[test]
+fn a_registered_key_exists_exactly_while_the_command_runs() {
+    let (cluster, _) = one_member();
+    let script = format!("{IOS} get web --config ios.toml > seen; exit 42");
+    assert_eq!(outcome(&cluster, &["register", "web", "10.0.0.1", "--", "sh", "-c", &script]).0, 42);
+    assert_eq!(wait_for_lines(&cluster, "seen", 1), ["10.0.0.1"]);
+    assert_eq!((cluster.ios(&["ls"]), cluster.ios(&["lease", "ls"])), (String::new(), String::new()));
+}
+
+#[test]
+fn a_registered_key_comes_back_while_the_command_runs_on() {
+    let (mut cluster, _) = one_member();
+    let script = "echo >> starts; exec sleep 60";
+    let mut service = Running::start(&cluster, &["register", "web", "a", "--ttl", "1s", "--", "sh", "-c", script]);
+    wait_for_lines(&cluster, "starts", 1);
+    cluster.ios(&["delete", "web"]);
+    eventually("the deleted key is back", || entry(&cluster)["value"] == "a");
+    service.signal(Signal::STOP);
+    eventually("the key expires", || entry(&cluster)["found"] == false);
+    cluster.kill(0);
+    service.signal(Signal::CONT);
+    cluster.start_member(0);
+    eventually("the expired key is back", || entry(&cluster)["value"] == "a");
+    service.signal(Signal::TERM);
+    assert_eq!((service.exit_code(), wait_for_lines(&cluster, "starts", 1).len()), (Some(128 + 15), 1));
+    assert_eq!(entry(&cluster)["found"], false);
+}
+
+#[test]
+fn a_registration_leaves_the_keys_of_others_alone() {
+    let (cluster, _) = one_member();
+    let script = "echo > started; exec sleep 60";
+    let mut service = Running::start(&cluster, &["register", "web", "a", "--ttl", "1s", "--", "sh", "-c", script]);
+    wait_for_lines(&cluster, "started", 1);
+    cluster.ios(&["put", "web", "permanent"]);
+    service.wait_for_notice("The command runs on");
+    service.signal(Signal::TERM);
+    service.exit_code();
+    let (code, error) = outcome(&cluster, &["register", "web", "b", "--", "true"]);
+    assert!(code == 4 && error.contains("exists without a lease"), "{code}: {error}");
+    assert_eq!(entry(&cluster)["value"], "permanent");
+}
+
+#[test]
+fn a_key_with_a_time_to_live_expires() {
+    let (cluster, _) = one_member();
+    assert_eq!(cluster.ios(&["put", "web", "a", "--ttl", "1h"]), "OK\n");
+    assert!(entry(&cluster)["lease"].is_string());
+    cluster.ios(&["put", "web", "b", "--ttl", "200ms"]);
+    eventually("the key expires", || entry(&cluster)["found"] == false);
+    assert_eq!(outcome(&cluster, &["put", &"k".repeat(5000), "a", "--ttl", "1h"]).0, 4);
+    assert_eq!(cluster.ios(&["lease", "ls"]).lines().count(), 1, "a refused put leaves no lease");
+    assert_eq!(outcome(&cluster, &["put", "web", "a", "--ttl", "1ms"]).0, 2);
+    assert_eq!(outcome(&cluster, &["put", "web", "a", "--ttl", "1s", "--lease", "1"]).0, 2);
+}
