@@ -9,17 +9,14 @@ use crate::{
     member_process::{self, StartOptions, how_it_ended},
     output::{line, notice},
     shell_commands::{self, ServeCommand, quoted},
-    temp_dir,
+    signals, temp_dir,
 };
 use ios_core::{ids::NodeId, time::Span};
 use runtime::{
     client::ask_status,
     directory::{Directory, DirectoryError, Owner},
 };
-use signal_hook::{
-    consts::{SIGINT, SIGTERM},
-    iterator::Signals,
-};
+use signal_hook::consts::{SIGUSR1, SIGUSR2};
 use std::{
     fs,
     net::{Ipv4Addr, SocketAddr, TcpListener},
@@ -136,6 +133,8 @@ pub fn run(global: &Global, dev: &Dev) -> Result<Exit, Failure> {
     let mut cluster = Cluster::of(global, dev)?;
     cluster.check_ports(dev.data.is_some())?;
     cluster.choose_etcd_ports();
+    // Before there is anything to clean up.
+    let stop = watch_signals()?;
     let root = match &dev.data {
         Some(data) => {
             // Its members would refuse to start. A new directory belongs to root, and so do theirs in it.
@@ -151,12 +150,12 @@ pub fn run(global: &Global, dev: &Dev) -> Result<Exit, Failure> {
         None => temp_dir::create(&std::env::temp_dir(), "ios-dev")?,
     };
     let mut members = Members { root, temporary: dev.data.is_none(), all: Vec::new() };
-    let outcome = run_in(global, &cluster, &mut members);
+    let outcome = run_in(global, &cluster, &mut members, &stop);
     members.end(&cluster);
     outcome
 }
 
-fn run_in(global: &Global, cluster: &Cluster, members: &mut Members) -> Result<Exit, Failure> {
+fn run_in(global: &Global, cluster: &Cluster, members: &mut Members, stop: &AtomicBool) -> Result<Exit, Failure> {
     let config = members.root.join("ios.toml");
     write_config(cluster, &config)?;
     for id in 0..cluster.nodes {
@@ -164,8 +163,7 @@ fn run_in(global: &Global, cluster: &Cluster, members: &mut Members) -> Result<E
         members.all.push(member);
     }
     announce(cluster, members, &config)?;
-    let stop = watch_signals()?;
-    supervise(cluster, members, &stop)
+    supervise(cluster, members, stop)
 }
 
 /// Writes `ios.toml`. If it exists, checks that it describes the same cluster, which then continues.
@@ -360,18 +358,13 @@ fn etcd_endpoints(cluster: &Cluster) -> String {
     cluster.etcd_ports.iter().map(|port| format!("127.0.0.1:{port}")).collect::<Vec<_>>().join(",")
 }
 
-/// A flag that becomes true at the first SIGINT or SIGTERM.
+/// A flag that becomes true at the first signal to stop, or at SIGHUP. SIGUSR1 and SIGUSR2 have no effect.
 pub fn watch_signals() -> Result<Arc<AtomicBool>, Failure> {
     let stop = Arc::new(AtomicBool::new(false));
-    let mut signals = Signals::new([SIGTERM, SIGINT]).map_err(|error| Failure::system("wait for signals", error))?;
     let stopped = stop.clone();
-    let watch = move || {
-        for _ in signals.forever() {
-            stopped.store(true, Ordering::Release);
-        }
-    };
-    let started = std::thread::Builder::new().name("signals".to_owned()).spawn(watch);
-    started.map_err(|error| Failure::system("start a thread", error))?;
+    signals::handle(&[signals::STOP, signals::RELOAD].concat(), move |signal| {
+        stopped.fetch_or(!matches!(signal, SIGUSR1 | SIGUSR2), Ordering::Release);
+    })?;
     Ok(stop)
 }
 

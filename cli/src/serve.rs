@@ -11,6 +11,7 @@ use crate::{
     nonblocking_output,
     output::notice,
     shell_commands::{ServeCommand, absolute_text, as_user, find_listener, own_command, quoted},
+    signals,
 };
 use ios_core::{
     ids::NodeId,
@@ -27,10 +28,6 @@ use runtime::{
     host_info::memory_limit,
     http::HttpConfig,
     server::{self, Server, ServerConfig, ServerError, Stopper},
-};
-use signal_hook::{
-    consts::{SIGINT, SIGTERM},
-    iterator::Signals,
 };
 use std::{
     backtrace::{Backtrace, BacktraceStatus},
@@ -315,19 +312,20 @@ fn stop(server: &OnceLock<Stopper>) {
     }
 }
 
-/// The first signal stops the member cleanly, the second one at once.
+/// The first signal to stop ends the member cleanly, the second one at once. A signal to reload, which tools such as
+/// logrotate send to all members at the same time, must not end it.
 fn stop_on_signals(server: Arc<OnceLock<Stopper>>) -> Result<(), Failure> {
-    let mut signals = Signals::new([SIGTERM, SIGINT]).map_err(|error| Failure::system("wait for signals", error))?;
-    let watch = move || {
-        for (count, signal) in signals.forever().enumerate() {
-            if count > 0 {
-                nonblocking_output::exit(128 + signal);
-            }
+    let mut is_stopping = false;
+    signals::handle(&[signals::STOP, signals::RELOAD].concat(), move |signal| {
+        if signals::RELOAD.contains(&signal) {
+            tracing::warn!("{} is ignored: a member reads its settings only at its start", signals::name(signal));
+        } else if std::mem::replace(&mut is_stopping, true) {
+            nonblocking_output::exit(128 + signal);
+        } else {
             tracing::info!(signal, "stopping");
             stop(&server);
         }
-    };
-    thread("signals", watch)
+    })
 }
 
 fn stop_at_end_of_input(server: Arc<OnceLock<Stopper>>) -> Result<(), Failure> {

@@ -66,10 +66,10 @@ pub fn exit_on_stop() -> Result<(), Failure> {
     if process::id() == 1 { handle(&STOP, |signal| exit_by(signal)) } else { Ok(()) }
 }
 
-/// Like [`exit_on_stop`], for commands that run as a service: a signal to reload does not end them.
-pub fn exit_only_on_stop() -> Result<(), Failure> {
-    handle(&[STOP, RELOAD].concat(), |signal| match is_stop(signal) {
-        true => exit_by(signal),
+/// For commands that run as a service: a signal to stop calls `stop`, and a signal to reload has no effect.
+pub fn stop_service_with(stop: fn(i32)) -> Result<(), Failure> {
+    handle(&[STOP, RELOAD].concat(), move |signal| match is_stop(signal) {
+        true => stop(signal),
         false => notice(format_args!("{} ignored: there is nothing to reload", name(signal))),
     })
 }

@@ -1,17 +1,11 @@
 //! Temporary files and directories that are removed when they are dropped, and when a signal ends the process.
 
-use crate::output::notice;
-use signal_hook::{
-    consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM},
-    iterator::Signals,
-    low_level::emulate_default_handler,
-};
+use crate::{exit::Failure, output::notice, signals};
 use std::{
     fs,
     io::{self, ErrorKind},
     path::{Path, PathBuf},
     sync::{Mutex, MutexGuard, PoisonError},
-    thread,
 };
 
 /// The paths of all [`Temporary`] values. `None` until the thread for signals runs.
@@ -25,7 +19,8 @@ impl Temporary {
     pub fn create<T>(path: PathBuf, make: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<(Self, T)> {
         let mut paths = paths();
         if paths.is_none() {
-            remove_at_signals()?;
+            signals::handle(&[signals::STOP, signals::RELOAD].concat(), |signal| remove_and_exit(signal))
+                .map_err(|failure| io::Error::other(failure.message))?;
         }
         let paths = paths.get_or_insert_default();
         let made = make(&path)?;
@@ -59,22 +54,15 @@ fn remove(path: &Path) {
     }
 }
 
-fn remove_at_signals() -> io::Result<()> {
-    let mut signals = Signals::new([SIGHUP, SIGINT, SIGQUIT, SIGTERM].into_iter().filter(|it| !is_ignored(*it)))?;
-    let end = move || {
-        let Some(signal) = signals.forever().next() else { return };
-        // The lock stays held, so nothing new is created.
-        let paths = paths();
-        paths.iter().flatten().for_each(|path| remove(path));
-        drop(emulate_default_handler(signal));
-        std::process::exit(128 + signal);
-    };
-    thread::Builder::new().name("signals".to_owned()).spawn(end).map(drop)
+/// For a command that runs as a service: a signal to reload does not end it. Call it before the first [`Temporary`].
+pub fn survive_reloads() -> Result<(), Failure> {
+    paths().get_or_insert_default();
+    signals::stop_service_with(|signal| remove_and_exit(signal))
 }
 
-/// Whether the parent has made this process ignore a signal, as `nohup` does.
-fn is_ignored(signal: i32) -> bool {
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
-    mask.is_some_and(|mask| mask >> (signal - 1) & 1 == 1)
+fn remove_and_exit(signal: i32) -> ! {
+    // The lock stays held, so nothing new is created.
+    let paths = paths();
+    paths.iter().flatten().for_each(|path| remove(path));
+    signals::exit_by(signal)
 }

@@ -17,6 +17,7 @@ use crate::{
     exit::{Exit, Failure},
     members::{self, Member},
     output::{data, line, notice},
+    temporary,
 };
 use arguments::{Backup, BackupCommand};
 use file::{dated, delete_oldest};
@@ -57,6 +58,7 @@ pub fn run(global: &Global, arguments: &Backup) -> Result<Exit, Failure> {
         take(global, arguments, path)?;
         return Ok(Exit::Ok);
     };
+    temporary::survive_reloads()?;
     loop {
         let mut clock = Clock::default();
         let begun = clock.now();

@@ -22,6 +22,7 @@ use crate::{
     connection::{Answer, Connection},
     exit::{Exit, Failure},
     output::{columns, data, line, notice},
+    signals,
 };
 use bytes::Bytes;
 use ios_core::{
@@ -174,7 +175,7 @@ pub fn import(
 /// A flag that is set by the first signal to end. The second one ends this program at once.
 fn end_by_signal() -> Result<Arc<AtomicBool>, Failure> {
     let is_over = Arc::new(AtomicBool::new(false));
-    for signal in [SIGINT, SIGTERM] {
+    for signal in [SIGINT, SIGTERM].into_iter().filter(|signal| !signals::is_ignored(*signal)) {
         let registered = flag::register_conditional_default(signal, is_over.clone());
         let registered = registered.and_then(|_| flag::register(signal, is_over.clone()));
         registered.map_err(|error| Failure::system("handle signals", error))?;

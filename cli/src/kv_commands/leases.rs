@@ -6,6 +6,7 @@ use crate::{
     connection::{Answer, Connection},
     exit::{Exit, Failure},
     output::{columns, data, line, notice},
+    signals,
 };
 use ios_core::{
     ids::LeaseId,
@@ -121,6 +122,7 @@ fn refresh(connection: &mut Connection, global: &Global, lease: LeaseId) -> Resu
 
 /// Refreshes a lease until it has ended. Goes on trying while the cluster does not answer.
 fn keep(connection: &mut Connection, global: &Global, lease: LeaseId) -> Result<Exit, Failure> {
+    signals::stop_service_with(|signal| signals::exit_by(signal))?;
     let mut clock = Clock::default();
     let mut sent = clock.now();
     let mut refreshed = Some(refresh(connection, global, lease)?);

@@ -63,8 +63,12 @@ impl Dev {
     }
 
     /// Stops it as Ctrl-C does, and returns its standard error.
-    pub fn stop(mut self) -> String {
-        kill_process(Pid::from_child(&self.child), Signal::INT).unwrap();
+    pub fn stop(self) -> String {
+        self.stop_by(Signal::INT)
+    }
+
+    fn stop_by(mut self, signal: Signal) -> String {
+        kill_process(Pid::from_child(&self.child), signal).unwrap();
         let mut said = String::new();
         self.child.stderr.take().unwrap().read_to_string(&mut said).unwrap();
         assert_eq!(self.child.wait().unwrap().code(), Some(0), "{said}");
@@ -100,6 +104,14 @@ fn free_ports() -> u16 {
             return from;
         }
     }
+}
+
+#[test]
+fn a_terminal_that_hangs_up_leaves_no_temporary_data() {
+    let dev = Dev::start(&["-n", "1"]);
+    let root = dev.root();
+    dev.stop_by(Signal::HUP);
+    assert!(!root.exists());
 }
 
 #[test]

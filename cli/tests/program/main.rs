@@ -47,6 +47,7 @@ mod linearizability;
 mod rust_claims;
 mod rust_client;
 mod service_registration;
+mod signals;
 mod startup;
 mod store_commands;
 mod tls;

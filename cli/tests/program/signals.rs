@@ -1,0 +1,96 @@
+//! Signals for the commands that run for a long time: ignored ones stay ignored, and a reload ends nothing.
+
+use crate::{
+    claims::{Running, command, one_member, wait_for_lines},
+    fixture::{Cluster, clean, eventually, ignores},
+};
+use rustix::process::{Pid, Signal};
+use std::process::{Command, Stdio};
+
+/// Starts `ios` without a terminal, and with the signals of this list ignored.
+fn start_ignoring(cluster: &Cluster, signals: &str, arguments: &[&str]) -> Running {
+    let (ios, mut wrapper) = (command(cluster, arguments), Command::new("setsid"));
+    clean(&mut wrapper);
+    wrapper.args(["env", &format!("--ignore-signal={signals}")]).arg(ios.get_program()).args(ios.get_args());
+    Running::spawn(wrapper.current_dir(cluster.root.path()).stdout(Stdio::null()))
+}
+
+#[test]
+fn ignored_signals_stay_ignored_for_the_wrapper_and_its_command() {
+    let (cluster, _) = one_member();
+    for (file, wrapper) in [
+        ("lock", &["lock", "job", "--", "sh", "-c"][..]),
+        ("register", &["register", "key", "value", "--", "sh", "-c"]),
+        ("watch", &["watch", "conf/", "--exec"]),
+    ] {
+        let script = format!("echo $$ > {file}; exec sleep 60");
+        let running = start_ignoring(&cluster, "HUP,INT,QUIT", &[wrapper, &[&script]].concat());
+        let job = Pid::from_raw(wait_for_lines(&cluster, file, 1)[0].parse().unwrap()).unwrap();
+        for signal in [Signal::HUP, Signal::INT, Signal::QUIT] {
+            assert!(ignores(running.pid(), signal) && ignores(job, signal), "{file}: {signal:?}");
+        }
+        assert!(!ignores(job, Signal::PIPE) && !ignores(job, Signal::TERM), "{file}");
+    }
+    let mut holder = start_ignoring(&cluster, "CHLD", &["lock", "other", "--", "sh", "-c", "exit 42"]);
+    assert_eq!(holder.exit_code(), Some(42));
+}
+
+#[test]
+fn other_signals_reach_the_command() {
+    let (cluster, _) = one_member();
+    let script = "for s in HUP INT QUIT USR1 USR2 ALRM TERM; do trap \"echo $s >> got\" $s; done; echo ready > got
+                  until [ -e end ]; do sleep 0.02; done 2> /dev/null; exit 42";
+    let mut holder = Running::start(&cluster, &["lock", "job", "--", "sh", "-c", &format!("ulimit -c 0; {script}")]);
+    let signals = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::USR1, Signal::USR2, Signal::ALARM, Signal::TERM];
+    for (lines, signal) in (1..).zip(signals) {
+        wait_for_lines(&cluster, "got", lines);
+        holder.signal(signal);
+    }
+    assert_eq!(wait_for_lines(&cluster, "got", 8).join(" "), "ready HUP INT QUIT USR1 USR2 ALRM TERM");
+    std::fs::write(cluster.root.path().join("end"), "").unwrap();
+    assert_eq!(holder.exit_code(), Some(42));
+}
+
+#[test]
+fn a_standby_survives_a_reload_and_leaves_the_queue_at_sigterm() {
+    let (cluster, _) = one_member();
+    let _leader = Running::start(&cluster, &["elect", "job", "a", "--", "sh", "-c", "echo > held; sleep 60"]);
+    wait_for_lines(&cluster, "held", 1);
+    let mut standby = start_ignoring(&cluster, "PIPE", &["elect", "job", "b", "--", "true"]);
+    standby.wait_for_notice("waiting");
+    for (signal, name) in [(Signal::HUP, "SIGHUP"), (Signal::USR1, "SIGUSR1"), (Signal::USR2, "SIGUSR2")] {
+        standby.signal(signal);
+        standby.wait_for_notice(&format!("{name} ignored"));
+    }
+    standby.signal(Signal::TERM);
+    assert_eq!(standby.exit_code(), Some(128 + 15));
+    assert_eq!(cluster.ios(&["count", "--prefix", "job/"]), "1\n");
+}
+
+#[test]
+fn a_member_survives_a_reload_and_stops_cleanly_at_sigquit() {
+    let mut cluster = Cluster::prepare(1, "");
+    cluster.start_member_after(0, "trap '' INT");
+    cluster.leader();
+    assert!(ignores(cluster.pid(0), Signal::INT));
+    for (signal, name) in [(Signal::HUP, "SIGHUP"), (Signal::USR1, "SIGUSR1"), (Signal::USR2, "SIGUSR2")] {
+        cluster.signal(0, signal);
+        eventually(name, || cluster.log(0).contains(&format!("{name} is ignored")));
+    }
+    cluster.ios(&["put", "a", "1"]);
+    cluster.signal(0, Signal::QUIT);
+    assert_eq!(cluster.wait(0), Some(0));
+}
+
+#[test]
+fn a_series_of_backups_survives_a_reload() {
+    let (cluster, _) = one_member();
+    cluster.ios(&["put", "a", "1"]);
+    let mut series = start_ignoring(&cluster, "PIPE", &["backup", "--every", "1h", "ios.backup"]);
+    let files = || std::fs::read_dir(cluster.root.path()).unwrap().map(|file| file.unwrap().file_name());
+    eventually("there is a backup", || files().any(|name| name.to_string_lossy().contains("backup")));
+    series.signal(Signal::HUP);
+    series.wait_for_notice("SIGHUP ignored");
+    series.signal(Signal::TERM);
+    assert_eq!(series.exit_code(), None);
+}
