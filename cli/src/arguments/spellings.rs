@@ -29,6 +29,10 @@ const TRANSLATIONS: &[(&str, &str)] = &[
     ("elect --listen|-l", "leader --watch"),
     // Of redis-cli.
     ("set KEY VALUE nx", "cas --absent KEY VALUE"),
+    ("set KEY VALUE ex TIME", "put KEY VALUE --ttl TIME"),
+    ("set KEY VALUE px TIME", "put KEY VALUE --ttl TIMEms"),
+    ("setex KEY TIME VALUE", "put KEY VALUE --ttl TIME"),
+    ("psetex KEY TIME VALUE", "put KEY VALUE --ttl TIMEms"),
     ("setnx", "cas --absent"),
     ("set KEY VALUE keepttl", "put KEY VALUE --lease keep"),
     ("set KEY VALUE ex SECONDS", "put KEY VALUE --ttl SECONDS"),
@@ -48,9 +52,10 @@ const TRANSLATIONS: &[(&str, &str)] = &[
 
 const NO_USERS: &str = "Ios has no users, roles or passwords: whoever reaches its ports may read and write";
 const USE_ENDPOINTS: &str = "to name a member: ios --endpoints HOST:PORT COMMAND";
+const USE_LOCK: &str = "to hold a lock that expires if its holder disappears: ios lock NAME --try -- COMMAND";
 const USE_PREFIX: &str = "to delete several keys: ios delete --prefix PREFIX, or ios txn 'delete A; delete B'";
 
-/// Patterns of commands that Ios lacks, and what to do instead. They count only if no translation matches.
+/// Patterns of commands that Ios lacks, and what to do instead. One counts unless a translation matches as many words.
 const ADVICE: &[(&str, &str)] = &[
     // Of etcdctl.
     ("alarm", "an alarm ends by itself with its cause. To see all problems and their remedies: ios doctor"),
@@ -74,7 +79,10 @@ const ADVICE: &[(&str, &str)] = &[
     ("append|rename|copy", "read the value with ios get KEY, then write it with ios put or ios cas"),
     ("incrby|decr|decrby", "to add a number, which may be negative: ios incr KEY N"),
     ("keys|scan", "Ios finds keys by their prefix: ios ls PREFIX --keys-only"),
-    ("expire|pexpire|expireat", "write the key with its time to live: ios put KEY VALUE --ttl 60s"),
+    ("set KEY VALUE nx ex|px", USE_LOCK),
+    ("set KEY VALUE ex|px TIME nx", USE_LOCK),
+    ("set KEY VALUE xx", "to write only a key that exists: ios txn 'if version(KEY) > 0 then put KEY VALUE'"),
+    ("expire|pexpire|expireat|setex|psetex", "write the key with its time to live: ios put KEY VALUE --ttl 60s"),
     ("ttl|pttl", "ios get KEY -o json names the lease of a key, and ios lease show ID prints its time"),
     ("persist", "a key that is written without a lease stays: ios put KEY VALUE"),
     ("flushall|flushdb", "to delete all keys: ios delete --all"),
@@ -219,11 +227,14 @@ pub fn translate(root: &Command, line: &[OsString]) -> Result<Vec<OsString>, Str
         let found = matches(pattern, words)?;
         Some((pattern.split(' ').count(), same.split(' ').map(|word| fill(word, &found)).collect::<Vec<_>>()))
     });
-    if let Some((length, same)) = translation {
-        line.splice(position..position + length, same);
-    } else if let Some((pattern, advice)) = ADVICE.iter().find(|(pattern, _)| matches(pattern, words).is_some()) {
+    let translated = translation.as_ref().map_or(0, |(length, _)| *length);
+    let is_better =
+        |pattern: &'static str| pattern.split(' ').count() > translated && matches(pattern, words).is_some();
+    if let Some((pattern, advice)) = ADVICE.iter().find(|(pattern, _)| is_better(pattern)) {
         let typed = words[..pattern.split(' ').count()].join(OsStr::new(" "));
         return Err(format!("Ios has no '{}' in this form\n\n  tip: {advice}", typed.display()));
+    } else if let Some((length, same)) = translation {
+        line.splice(position..position + length, same);
     } else if own.is_some() {
         line[position].make_ascii_lowercase();
     }
