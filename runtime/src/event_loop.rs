@@ -4,7 +4,7 @@
 //! wait --> note readiness --> read links, completions, stop flag --> step the node --> wake it until nothing is due
 //!   ^                                                                                          |
 //!   |                                                                                          v
-//!   +----------- submit disk operations, or perform a single one here <-- send <-- queue its outputs
+//!   +----------------------------------------- submit disk operations <-- send <-- queue its outputs
 //! ```
 //! The node gets all inputs that are ready before it is woken to finish the iteration, so batches grow with the load
 //! and an idle node answers at once. Messages to peers are sent before the disk operations begin, so that the peers
@@ -118,8 +118,6 @@ struct LoopState {
     /// When the node began to compute the outputs in `out`.
     begun: Time,
     unsendable: LogLimiter,
-    /// A poll outside `wait` has returned events that are not handled yet.
-    polled: bool,
     /// The node was told to stop.
     stopping: bool,
     /// The node was told that its disk refuses writes.
@@ -137,7 +135,6 @@ impl<S: Service> EventLoop<S> {
             read_buffer: ReadBuffer::default(),
             begun: Time::ZERO,
             unsendable: LogLimiter::default(),
-            polled: false,
             stopping: false,
             blocked: false,
         };
@@ -167,23 +164,19 @@ impl<S: Service> EventLoop<S> {
         let mut events = Events::with_capacity(EVENTS);
         self.follow_members();
         loop {
-            if !self.state.polled
-                && let Err(error) = self.wait(&mut events)
-            {
+            if let Err(error) = self.wait(&mut events) {
                 return End::Poll(error);
             }
-            self.state.polled = false;
             self.note_readiness(&events);
             self.collect_inputs();
             self.step_all();
-            match self.perform(&mut events) {
-                Ok(None) => {}
-                Ok(Some(End::Stopped)) => {
+            match self.perform() {
+                None => {}
+                Some(End::Stopped) => {
                     self.send_last_answers(&mut events);
                     return End::Stopped;
                 }
-                Ok(Some(end)) => return end,
-                Err(error) => return End::Poll(error),
+                Some(end) => return end,
             }
         }
     }
@@ -239,7 +232,7 @@ impl<S: Service> EventLoop<S> {
         self.clients.turn(now, self.poll.registry(), read_buffer, inputs);
         // A sync may have ended during these reads. Taking its completion now lets the requests just read join the next
         // group commit at once.
-        while let Some((op, result)) = self.disk.completed() {
+        while let Some((op, result)) = self.disk.completed(now) {
             inputs.push_back(Input::Disk { op, result });
         }
         if self.disk.is_blocked() != *blocked {
@@ -321,54 +314,27 @@ impl<S: Service> EventLoop<S> {
         }
     }
 
-    /// Performs the node's outputs. If a disk operation is performed on this thread, the outputs that follow from it
-    /// are performed too.
-    fn perform(&mut self, events: &mut Events) -> io::Result<Option<End>> {
-        loop {
-            let now = self.clock.now();
-            if let Some(end) = self.queue_outputs(now) {
-                return Ok(Some(end));
-            }
-            self.serve_etcd(now);
-            self.peers.flush(now, &mut self.state.inputs);
-            if self.clients.unsent() > DISK_FIRST_ABOVE {
-                self.submit_operations();
-            }
-            self.clients.flush(&mut self.state.inputs);
-            self.etcd.iter_mut().for_each(|etcd| etcd.flush(now));
-            if !self.only_disk_work_left(events)? {
-                self.submit_operations();
-                return Ok(None);
-            }
-            let (op, action) = self.state.operations.pop().expect("idle but for one operation");
-            match self.disk.perform(&action, || self.clock.now()) {
-                Some(result) => self.state.inputs.push_back(Input::Disk { op, result }),
-                None => self.disk.submit(op, action),
-            }
-            self.step_all();
+    /// Performs the node's outputs. Returns an end if the node stopped or fenced itself.
+    fn perform(&mut self) -> Option<End> {
+        let now = self.clock.now();
+        if let Some(end) = self.queue_outputs(now) {
+            return Some(end);
         }
+        self.serve_etcd(now);
+        self.peers.flush(now, &mut self.state.inputs);
+        if self.clients.unsent() > DISK_FIRST_ABOVE {
+            self.submit_operations(now);
+        }
+        self.clients.flush(&mut self.state.inputs);
+        self.etcd.iter_mut().for_each(|etcd| etcd.flush(now));
+        self.submit_operations(now);
+        None
     }
 
-    fn submit_operations(&mut self) {
+    fn submit_operations(&mut self, now: Time) {
         for (op, action) in self.state.operations.drain(..) {
-            self.disk.submit(op, action);
+            self.disk.submit(now, op, action);
         }
-    }
-
-    /// Whether exactly one disk operation is pending, is quick enough for this thread, and nothing else is to be done.
-    fn only_disk_work_left(&mut self, events: &mut Events) -> io::Result<bool> {
-        let [(_, action)] = &self.state.operations[..] else { return Ok(false) };
-        let now = self.clock.tick();
-        let is_due = self.node.deadline().is_some_and(|(at, _)| at <= now);
-        if is_due || !self.state.inputs.is_empty() || !self.disk.in_place(action) {
-            return Ok(false);
-        }
-        poll(&mut self.poll, events, Some(Duration::ZERO))?;
-        self.state.polled = events.iter().any(|event| Source::of(event.token()) != Source::Timer);
-        if !self.state.polled && !events.is_empty() {
-            self.timer.fired();
-        }
-        Ok(!self.state.polled)
     }
 
     /// Distributes the node's outputs to the queues of connections and disk. Returns an end if the node stopped or

@@ -1,4 +1,4 @@
-//! Runs disk operations, as a rule on background threads, so that the event loop need not wait for the disk.
+//! Runs disk operations on background threads, so that the event loop never waits for the disk.
 //!
 //! Two worker threads perform one operation at a time and wake the event loop when it is done. One writes
 //! the journal, in group commits. The other creates and removes files and writes snapshots: filling a segment with
@@ -9,8 +9,8 @@
 //! an operation until it succeeds. To the node this looks like a slow disk: it acknowledges nothing meanwhile, hands
 //! leadership to a healthy member, and loses nothing. Another thread watches the data directory ([`watch`]).
 //!
-//! Passing an operation to a thread and back takes tens of microseconds, which is much compared with a sync on a fast
-//! disk. [`Disk::in_place`] decides when the event loop performs a group commit itself instead.
+//! The event loop never performs an operation itself, although that would save tens of microseconds. With a disk that
+//! hangs it could neither hand over the leadership, nor serve its clients through the others, nor report the disk.
 
 mod persistence;
 mod files;
@@ -24,6 +24,7 @@ pub use persistence::Persistence;
 pub use sync_times::SyncTimes;
 
 use crate::{clock::Clock, directory::Directory};
+use condition::Condition;
 use ios_core::{
     ids::OpId,
     interface::{DiskAction, DiskResult, FileId, ReadDisk},
@@ -41,14 +42,16 @@ use std::{
     thread::JoinHandle,
     time::Duration,
 };
-use watch::Watch;
+use watch::{Watch, is_silent};
 
+/// A disk without progress for this long has stalled.
+pub(crate) const STALLED_AFTER: Span = Span::secs(10);
 /// Pause before a refused operation is repeated.
 const PAUSE: Duration = Duration::from_millis(200);
 
 type Job = (OpId, DiskAction);
-/// The result of an operation, and for a group commit its duration and number of bytes.
-type Done = (OpId, DiskResult, Option<(Span, usize)>);
+/// The result of an operation, and for a group commit its duration.
+type Done = (OpId, DiskResult, Option<Span>);
 
 /// The workers of a data directory and their outstanding operations.
 ///
@@ -59,9 +62,7 @@ pub struct Disk {
     other: Worker,
     done: Receiver<Done>,
     outstanding: Vec<(OpId, FileId, WorkerName)>,
-    /// For group commits that the event loop performs itself.
-    own: Files,
-    /// Durations of group commits, wherever they were performed.
+    condition: Arc<Condition>,
     times: SyncTimes,
     _watch: Watch,
 }
@@ -76,6 +77,8 @@ struct Worker {
     /// `None` ends the worker.
     jobs: Option<Sender<Job>>,
     thread: Option<JoinHandle<()>>,
+    /// When its current operation began, as the event loop saw it.
+    busy_since: Option<Time>,
 }
 
 impl Disk {
@@ -85,59 +88,46 @@ impl Disk {
         let (finished, done) = channel();
         let files = directory.files().map_err(|error| io::Error::other(error.to_string()))?;
         let names = files.into_iter().map(|(file, _)| file).collect();
-        let own = Files::in_folder(directory.folder().clone(), persistence, names);
-        let worker = |name: &str| Worker::start(name, own.clone(), finished.clone(), waker.clone());
+        let files = Files::in_folder(directory.folder().clone(), persistence, names);
+        let worker = |name: &str| Worker::start(name, files.clone(), finished.clone(), waker.clone());
         Ok(Self {
             journal: worker("disk")?,
             other: worker("disk-layout")?,
-            _watch: Watch::start(directory, own.condition().clone(), waker.clone())?,
+            _watch: Watch::start(directory, files.condition().clone(), waker.clone())?,
             done,
             outstanding: Vec::new(),
-            own,
+            condition: files.condition().clone(),
             times: SyncTimes::default(),
         })
     }
 
     /// Whether all writes are blocked, and repeated until the data directory accepts them.
     pub fn is_blocked(&self) -> bool {
-        self.own.condition().is_blocked()
+        self.condition.is_blocked()
     }
 
     /// Whether the data directory accepts writes, or why not.
     pub fn storage(&self, now: Time) -> Storage {
-        self.own.condition().storage(now)
-    }
-
-    /// Whether the idle event loop should perform `action` itself. It does so for a group commit if nothing else is
-    /// outstanding, the disk is fast and few clients are active. On a slow disk the loop must stay free to send
-    /// heartbeats; with many clients, it reads their next requests during the sync.
-    pub fn in_place(&self, action: &DiskAction) -> bool {
-        commit_length(action).is_some() && self.outstanding.is_empty() && self.times.are_quick_and_small()
-    }
-
-    /// Performs a group commit on the calling thread and measures it with `clock`. Returns `None` if the system refused
-    /// it: then a worker has to repeat it.
-    pub fn perform(&mut self, action: &DiskAction, mut clock: impl FnMut() -> Time) -> Option<DiskResult> {
-        let begun = clock();
-        let result = self.own.attempt(action).ok()?;
-        self.times.take(clock().since(begun), commit_length(action).unwrap_or_default());
-        Some(result)
+        let workers = [&self.journal, &self.other];
+        let hangs = workers.iter().any(|worker| worker.busy_since.is_some_and(|since| is_silent(now, since)));
+        match self.condition.storage(now) {
+            Storage::Writable if hangs => Storage::Silent,
+            storage => storage,
+        }
     }
 
     /// Passes an operation to a worker.
-    pub fn submit(&mut self, op: OpId, action: DiskAction) {
+    pub fn submit(&mut self, now: Time, op: OpId, action: DiskAction) {
         let file = action.file();
         let busy = self.outstanding.iter().find(|(_, outstanding, _)| *outstanding == file);
         let name = match (busy, &action) {
             (Some((_, _, worker)), _) => *worker,
-            (None, action) if commit_length(action).is_some() => WorkerName::Journal,
+            (None, action) if is_group_commit(action) => WorkerName::Journal,
             (None, _) => WorkerName::Other,
         };
         self.outstanding.push((op, file, name));
-        let worker = match name {
-            WorkerName::Journal => &self.journal,
-            WorkerName::Other => &self.other,
-        };
+        let worker = self.worker(name);
+        worker.busy_since.get_or_insert(now);
         let jobs = worker.jobs.as_ref().expect("workers end when the disk is dropped");
         jobs.send((op, action)).expect("a worker ends only after its sender");
         if name == WorkerName::Journal {
@@ -148,13 +138,21 @@ impl Disk {
     }
 
     /// The next completed operation, if any.
-    pub fn completed(&mut self) -> Option<(OpId, DiskResult)> {
-        let (op, result, round) = self.done.try_recv().ok()?;
-        if let Some((took, bytes)) = round {
-            self.times.take(took, bytes);
-        }
-        self.outstanding.retain(|(outstanding, _, _)| *outstanding != op);
+    pub fn completed(&mut self, now: Time) -> Option<(OpId, DiskResult)> {
+        let (op, result, took) = self.done.try_recv().ok()?;
+        took.into_iter().for_each(|took| self.times.take(took));
+        let position = self.outstanding.iter().position(|(outstanding, _, _)| *outstanding == op);
+        let (_, _, name) = self.outstanding.remove(position.expect("it was submitted"));
+        let has_more = self.outstanding.iter().any(|(_, _, worker)| *worker == name);
+        self.worker(name).busy_since = has_more.then_some(now);
         Some((op, result))
+    }
+
+    fn worker(&mut self, name: WorkerName) -> &mut Worker {
+        match name {
+            WorkerName::Journal => &mut self.journal,
+            WorkerName::Other => &mut self.other,
+        }
     }
 
     /// Durations of group commits.
@@ -168,14 +166,9 @@ impl Disk {
     }
 }
 
-/// Number of bytes if `action` is a group commit. `None` for all other operations, for which no client waits.
-fn commit_length(action: &DiskAction) -> Option<usize> {
-    match action {
-        DiskAction::Write { file: FileId::Identity | FileId::Segment(_), writes } => {
-            Some(writes.iter().map(|(_, bytes)| bytes.len()).sum())
-        }
-        _ => None,
-    }
+/// Whether clients wait for this operation.
+fn is_group_commit(action: &DiskAction) -> bool {
+    matches!(action, DiskAction::Write { file: FileId::Identity | FileId::Segment(_), .. })
 }
 
 impl Worker {
@@ -187,15 +180,15 @@ impl Worker {
             while let Some((op, action)) = waiting.pop_front().or_else(|| queue.recv().ok()) {
                 let begun = clock.now();
                 let Some(result) = perform_until_accepted(&files, &action, &queue, &mut waiting) else { return };
-                let round = commit_length(&action).map(|bytes| (clock.now().since(begun), bytes));
+                let took = is_group_commit(&action).then(|| clock.now().since(begun));
                 // The event loop may have ended.
-                let delivered = finished.send((op, result, round)).is_ok() && waker.wake().is_ok();
+                let delivered = finished.send((op, result, took)).is_ok() && waker.wake().is_ok();
                 if !delivered {
                     return;
                 }
             }
         })?;
-        Ok(Self { jobs: Some(jobs), thread: Some(thread) })
+        Ok(Self { jobs: Some(jobs), thread: Some(thread), busy_since: None })
     }
 }
 
@@ -264,7 +257,7 @@ mod tests {
             let mut done = Vec::new();
             while done.len() < count {
                 self.poll.poll(&mut events, None).unwrap();
-                done.extend(std::iter::from_fn(|| self.disk.completed()));
+                done.extend(std::iter::from_fn(|| self.disk.completed(Time::ZERO)));
             }
             done
         }
@@ -273,9 +266,13 @@ mod tests {
     #[test]
     fn operations_on_one_file_take_effect_in_order_across_kinds() {
         let mut fixture = fixture();
-        fixture.disk.submit(OpId(1), DiskAction::Create { file: SEGMENT, size: 4 << 20, head: Bytes::new() });
-        fixture.disk.submit(OpId(2), write(0, b"new"));
-        fixture.disk.submit(OpId(3), write(1, b"o"));
+        fixture.disk.submit(
+            Time::ZERO,
+            OpId(1),
+            DiskAction::Create { file: SEGMENT, size: 4 << 20, head: Bytes::new() },
+        );
+        fixture.disk.submit(Time::ZERO, OpId(2), write(0, b"new"));
+        fixture.disk.submit(Time::ZERO, OpId(3), write(1, b"o"));
         let done = fixture.wait_for(3);
         assert_eq!(done, [1, 2, 3].map(|op| (OpId(op), DiskResult::Done)));
         let bytes = std::fs::read(fixture.root.path().join("log/00000001.seg")).unwrap();
@@ -283,20 +280,13 @@ mod tests {
     }
 
     #[test]
-    fn the_loop_performs_group_commits_itself_only_alone_and_on_a_fast_disk() {
+    fn a_disk_has_stalled_when_an_operation_is_outstanding_for_ten_seconds() {
         let mut fixture = fixture();
-        let create = DiskAction::Create { file: SEGMENT, size: 8, head: Bytes::new() };
-        assert!(!fixture.disk.in_place(&create), "making files is never quick");
-        fixture.disk.submit(OpId(1), create);
-        assert!(!fixture.disk.in_place(&write(0, b"x")), "something is outstanding");
+        let long_ago = Time::ZERO;
+        let now = Clock::default().now().max(long_ago + STALLED_AFTER);
+        fixture.disk.submit(long_ago, OpId(1), DiskAction::Create { file: SEGMENT, size: 8, head: Bytes::new() });
+        assert_eq!(fixture.disk.storage(now), Storage::Silent);
         fixture.wait_for(1);
-        assert!(fixture.disk.in_place(&write(0, b"x")));
-
-        for _ in 0..3 {
-            let mut readings = [Time(0), Time::ZERO + Span::millis(2)].into_iter();
-            let result = fixture.disk.perform(&write(0, b"x"), || readings.next().unwrap());
-            assert_eq!(result, Some(DiskResult::Done));
-        }
-        assert!(!fixture.disk.in_place(&write(0, b"x")), "the disk is slow");
+        assert_eq!(fixture.disk.journal.busy_since.or(fixture.disk.other.busy_since), None);
     }
 }

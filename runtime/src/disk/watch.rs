@@ -12,21 +12,21 @@
 //! lazily, or another is mounted over it, the reported path leads elsewhere. Errors unrelated to names (no permission,
 //! no `/proc`, no memory) decide nothing.
 //!
+//! An idle member writes nothing, and would not notice that its disk hangs. So each check also sets the modification
+//! time of the directory, which waits while the file system is frozen, and every fifth syncs it, which waits for the
+//! device.
+//!
 //! The thread checks once a second. It may hang when the file system does, so no other thread waits for it, not even at
 //! shutdown.
 
-use super::condition::Condition;
+use super::{STALLED_AFTER, condition::Condition};
 use crate::{
     clock::Clock,
     directory::{Directory, Folder},
 };
-use ios_core::{
-    interface::FileId,
-    message::Storage,
-    time::{Span, Time},
-};
+use ios_core::{interface::FileId, message::Storage, time::Time};
 use mio::Waker;
-use rustix::fs::{Stat, StatVfsMountFlags, fstat, fstatvfs};
+use rustix::fs::{Stat, StatVfsMountFlags, Timespec, Timestamps, UTIME_NOW, fstat, fstatvfs, futimens};
 use std::{
     fs::{self, File},
     io,
@@ -40,8 +40,7 @@ use std::{
 };
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// If a check takes longer, the file system is reported as hanging.
-pub(super) const SILENT_AFTER: Span = Span::secs(10);
+const CHECKS_PER_SYNC: u64 = 5;
 
 /// Checks the directory until dropped.
 #[derive(Debug)]
@@ -56,6 +55,7 @@ struct Watcher {
     folder: Folder,
     condition: Arc<Condition>,
     clock: Clock,
+    checks: u64,
 }
 
 impl Watch {
@@ -63,7 +63,8 @@ impl Watch {
     pub(super) fn start(directory: &Directory, condition: Arc<Condition>, waker: Arc<Waker>) -> io::Result<Self> {
         let (ends, end) = channel();
         let path = std::path::absolute(directory.path())?;
-        let mut watcher = Watcher { path, folder: directory.folder().clone(), condition, clock: Clock::default() };
+        let mut watcher =
+            Watcher { path, folder: directory.folder().clone(), condition, clock: Clock::default(), checks: 0 };
         std::thread::Builder::new().name("disk-watch".to_owned()).spawn(move || {
             while {
                 if watcher.check() && waker.wake().is_err() {
@@ -79,12 +80,23 @@ impl Watch {
 impl Watcher {
     /// Checks once. Returns whether writes became blocked or unblocked.
     fn check(&mut self) -> bool {
+        // Errors decide nothing here: the checks below and the real writes report their causes.
+        let _ = self.probe();
         let gone =
             missing_file(&self.folder, &self.condition).or_else(|| find_replacement(&self.path, self.folder.handle()));
         let is_read_only =
             || fstatvfs(self.folder.handle()).is_ok_and(|system| system.f_flag.contains(StatVfsMountFlags::RDONLY));
         let blocked = gone.map(Storage::Gone).or_else(|| is_read_only().then_some(Storage::ReadOnly));
         self.condition.record_check(self.clock.now(), blocked)
+    }
+
+    fn probe(&mut self) -> io::Result<()> {
+        self.checks += 1;
+        // A handle of its own, because the system reports a failed sync only once for each handle.
+        let directory = self.folder.parent_of(FileId::Identity)?;
+        let now = Timespec { tv_sec: 0, tv_nsec: UTIME_NOW };
+        futimens(&directory, &Timestamps { last_access: now, last_modification: now })?;
+        if self.checks.is_multiple_of(CHECKS_PER_SYNC) { directory.sync_all() } else { Ok(()) }
     }
 }
 
@@ -144,9 +156,9 @@ pub(super) fn is_named(folder: &Folder, id: FileId, file: &File) -> io::Result<b
     Ok(stat.st_nlink > 0 || folder.look_up(id).is_ok_and(|found| inode_of(&found) == inode_of(&stat)))
 }
 
-/// Whether the last check was too long ago.
-pub(super) fn is_silent(now: Time, checked_at: Time) -> bool {
-    now.since(checked_at) >= SILENT_AFTER
+/// Whether a disk that has shown no progress since this time has stalled.
+pub(super) fn is_silent(now: Time, since: Time) -> bool {
+    now.since(since) >= STALLED_AFTER
 }
 
 #[cfg(test)]
