@@ -87,7 +87,7 @@ fn member(revision: Revision) -> Member {
         unknown: 0,
         log_incomplete: false,
     };
-    Member { status, oldest: Revision(0), state_bytes: 0, unix_ns: 0 }
+    Member { status, oldest: Revision(0), usage: Default::default(), storage: Default::default(), unix_ns: 0 }
 }
 
 fn frame(kind: u8, flags: u8, stream: u8, payload: &[u8]) -> Vec<u8> {

@@ -256,8 +256,8 @@ impl<S: Service> EventLoop<S> {
         for _ in 0..2 {
             if etcd.is_active(now) {
                 let (status, service) = (self.node.status(), self.node.service());
-                let (oldest, state_bytes) = (service.oldest(), service.size());
-                let member = Member { status, oldest, state_bytes, unix_ns: unix_ns() };
+                let (oldest, usage, storage) = (service.oldest(), service.usage(), self.disk.storage(now));
+                let member = Member { status, oldest, usage, storage, unix_ns: unix_ns() };
                 etcd.serve(now, member, &mut self.state.inputs);
             }
             if !etcd.has_requests() {

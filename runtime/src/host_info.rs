@@ -146,6 +146,7 @@ impl HostInfo {
             files: Filled { used: self.files_wanted, limit: getrlimit(Resource::Nofile).current.unwrap_or(0) },
             storage,
             loopback: self.loopback.get().map(SocketAddr::to_string),
+            ..Host::default()
         }
     }
 

@@ -62,7 +62,7 @@ kinds! {
     Refusal {
         NotLeader NotReady Overloaded Invalid TooLarge Deposed Expired Stale NotServed NoTransfer NoStorage Compacted
         NoChange
-    } never { Full };
+    } never { Full Alarm };
     ReadMode { Leader Participant Stale };
     Verb { Get Exists Count List Put Delete Cas } never { Append };
     // The store answers nothing else while replies stay below their size limit.

@@ -53,8 +53,17 @@ pub fn member(id: u8, change: impl FnOnce(&mut Report)) -> Member {
     };
     let launches = [(NodeId(id), launch(id))].into();
     let client_addresses = nodes.iter().map(|node| (*node, endpoint(node.0))).collect();
-    let mut report =
-        Report { status, client_addresses, queued: Filled::default(), kept: Filled::default(), launches, host };
+    let mut report = Report {
+        status,
+        client_addresses,
+        queued: Filled::default(),
+        kept: Filled::default(),
+        kept_bytes: Filled::default(),
+        lag: Some(0),
+        usage: Default::default(),
+        launches,
+        host,
+    };
     change(&mut report);
     Member {
         endpoint: endpoint(id),

@@ -292,7 +292,11 @@ impl Client {
             return;
         }
         match &refusal {
-            Refusal::Invalid(_) | Refusal::TooLarge { .. } | Refusal::NotServed { .. } | Refusal::Full { .. }
+            Refusal::Invalid(_)
+            | Refusal::TooLarge { .. }
+            | Refusal::NotServed { .. }
+            | Refusal::Full { .. }
+            | Refusal::Alarm(_)
                 if is_read || is_write =>
             {
                 self.reject(turn, tag, refusal);

@@ -1,6 +1,6 @@
 //! The messages between clients and nodes.
 
-use super::{Report, Status};
+use super::{AlarmKind, Report, Status};
 use crate::{
     configuration::{Change, Configuration, ConfigurationDraft},
     ids::{ClusterId, DiskNonce, Epoch, Index, NodeId, Revision, Sequence, SessionId},
@@ -509,6 +509,8 @@ pub enum Refusal {
     },
     /// The configuration was not changed, for this reason.
     NoChange(String),
+    /// Not queued: an operator has raised an alarm that forbids the request.
+    Alarm(AlarmKind),
 }
 
 impl Refusal {
@@ -547,6 +549,9 @@ impl fmt::Display for Refusal {
             ),
             Refusal::Full { limit } => {
                 write!(f, "the store is full: it holds more than {limit} bytes; delete keys, or raise max_state_bytes")
+            }
+            Refusal::Alarm(kind) => {
+                write!(f, "an operator has raised the alarm {kind}; `etcdctl alarm disarm` clears it")
             }
             Refusal::Compacted { oldest } => {
                 write!(f, "events before revision {oldest} are compacted; read the keys again, then watch")

@@ -16,4 +16,4 @@ pub use peer::{
     AcceptDigest, ForwardOutcome, ForwardTerms, Hello, LinkRefusal, PeerMessage, Probe, Promise, PromiseEntry,
     Standing, Unknown,
 };
-pub use report::{Filled, Host, Launch, Report, Status, Storage};
+pub use report::{Alarm, AlarmKind, Certificate, Filled, Host, Launch, Refusals, Report, Status, Storage, Usage};

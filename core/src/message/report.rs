@@ -55,10 +55,53 @@ pub struct Report {
     pub queued: Filled,
     /// Batches in its log.
     pub kept: Filled,
+    /// Bytes of those batches.
+    pub kept_bytes: Filled,
+    /// Committed entries that are not executed yet; `None` while it waits for a snapshot or repairs its log.
+    pub lag: Option<u64>,
+    pub usage: Usage,
     /// How this member was started, and each member that it has connected to since then.
     pub launches: BTreeMap<NodeId, Launch>,
     /// Filled in by the driver.
     pub host: Host,
+}
+
+/// What a service holds.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Usage {
+    /// Bytes of the current state, and this member's quota.
+    pub state: Filled,
+    /// Bytes of earlier states, and the size at which the oldest are compacted.
+    pub history: Filled,
+    pub keys: u64,
+    pub leases: u64,
+    /// The alarms that operators have raised.
+    pub alarms: Vec<Alarm>,
+}
+
+/// An alarm of etcd's API. One that an operator raises is replicated, and stays until an operator clears it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct Alarm {
+    /// The member id that the operator has named. The alarm holds for the whole cluster.
+    pub member: u64,
+    pub kind: AlarmKind,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub enum AlarmKind {
+    /// Forbids puts and new leases.
+    NoSpace,
+    /// Forbids all writes except refreshes of leases.
+    Corrupt,
+}
+
+impl fmt::Display for AlarmKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            AlarmKind::NoSpace => "NOSPACE",
+            AlarmKind::Corrupt => "CORRUPT",
+        })
+    }
 }
 
 /// How a member was started. It tells the other members, so that these can show operators how to start it again when it
@@ -137,6 +180,38 @@ pub struct Host {
     pub storage: Storage,
     /// The loopback address on which it listens for peers, if other members are on other machines.
     pub loopback: Option<String>,
+    /// How long writes have waited without any progress of the log.
+    pub commit_wait: Span,
+    /// Connections to the port for HTTP and clients of etcd.
+    pub http_clients: Filled,
+    /// Bytes of incomplete requests and unsent answers, at the port that is closest to its limit.
+    pub client_memory: Filled,
+    /// The refusals of the last minute.
+    pub refusals: Refusals,
+    /// The certificate for clients of etcd, if they use TLS.
+    pub certificate: Option<Certificate>,
+}
+
+/// How often a member has turned clients away at one of its limits.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Refusals {
+    /// Requests refused as overloaded.
+    pub requests: u64,
+    /// Connections that were not served, because there were too many.
+    pub connections: u64,
+    /// Connections closed because the memory for clients was used up.
+    pub out_of_memory: u64,
+}
+
+/// The TLS certificate that a member presents.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Certificate {
+    /// The start of its validity, in seconds since 1970.
+    pub not_before: u64,
+    /// The end of its validity, in seconds since 1970.
+    pub not_after: u64,
+    /// Why the files on disk were rejected, if they differ from the certificate in use.
+    pub reload_error: Option<String>,
 }
 
 /// Whether a data directory takes writes, and if not, why. The member recovers by itself from every problem except
@@ -151,7 +226,7 @@ pub enum Storage {
     ReadOnly,
     /// The operating system lacks another resource, such as memory or file descriptors. The text is its error message.
     Shortage(String),
-    /// The file system has not answered for many seconds.
+    /// An operation on the file system has not ended for ten seconds.
     Silent,
     /// The directory, or a file in it, was deleted, replaced or unmounted. The text says what is missing. The member's
     /// state exists only in its memory, unless the same directory comes back.

@@ -471,6 +471,9 @@ impl<S: Service> Node<S> {
             client_addresses: self.client_addresses(),
             queued: Filled { used: self.replica.queued() as u64, limit: options.queue_max as u64 },
             kept: Filled { used: self.replica.log().len(), limit: options.length },
+            kept_bytes: Filled { used: self.replica.log().bytes(), limit: options.length_bytes },
+            lag: self.lag(),
+            usage: self.machine.service().usage(),
             launches: self.replica.launches(),
             host: Host::default(),
         }

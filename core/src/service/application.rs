@@ -5,7 +5,7 @@ use super::{
     dummy::{self, Dummy},
     store::{self, Store},
 };
-use crate::{backup::RestoredLeases, configuration::Configuration, ids::Revision, time::Time};
+use crate::{backup::RestoredLeases, configuration::Configuration, ids::Revision, message::Usage, time::Time};
 use alloc::{
     string::{String, ToString},
     vec,
@@ -233,6 +233,13 @@ impl Service for Application {
         match self {
             Application::Store(store) => store.size(),
             Application::Dummy(dummy) => dummy.size(),
+        }
+    }
+
+    fn usage(&self) -> Usage {
+        match self {
+            Application::Store(store) => store.usage(),
+            Application::Dummy(dummy) => dummy.usage(),
         }
     }
 

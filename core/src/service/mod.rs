@@ -27,7 +27,7 @@ use crate::{
     backup::RestoredLeases,
     configuration::Configuration,
     ids::{Index, Revision},
-    message::Refusal,
+    message::{AlarmKind, Filled, Refusal, Usage},
     time::Time,
 };
 use alloc::{
@@ -77,6 +77,8 @@ pub enum Objection {
     },
     /// The request would make the state grow beyond this many bytes.
     Full { limit: u64 },
+    /// An operator has raised an alarm that forbids the request.
+    Alarm(AlarmKind),
 }
 
 impl From<Objection> for Refusal {
@@ -85,6 +87,7 @@ impl From<Objection> for Refusal {
             Objection::Invalid(why) => Refusal::Invalid(why),
             Objection::TooLarge { limit, actual } => Refusal::TooLarge { limit, actual },
             Objection::Full { limit } => Refusal::Full { limit },
+            Objection::Alarm(kind) => Refusal::Alarm(kind),
         }
     }
 }
@@ -194,6 +197,11 @@ pub trait Service {
     /// Bytes that it keeps of earlier states besides, approximately. If they fall by much, the node takes a snapshot.
     fn history_size(&self) -> u64 {
         0
+    }
+
+    /// What it holds, with the limits, for metrics and `ios doctor`.
+    fn usage(&self) -> Usage {
+        Usage { state: Filled { used: self.size(), limit: 0 }, ..Usage::default() }
     }
 
     /// The oldest revision whose events can still be read.

@@ -236,7 +236,7 @@ fn in_force() -> InForce {
     InForce { epoch: Epoch(2), first: Index(9), draft: ConfigurationDraft::default() }
 }
 
-fn refusals() -> [Refusal; 14] {
+fn refusals() -> [Refusal; 15] {
     [
         Refusal::NotLeader { leader: Some(NodeId(1)) },
         Refusal::NotReady,
@@ -252,6 +252,7 @@ fn refusals() -> [Refusal; 14] {
         Refusal::Full { limit: 1 << 30 },
         Refusal::Compacted { oldest: Revision(7) },
         Refusal::NoChange("n2 does not answer".into()),
+        Refusal::Alarm(AlarmKind::Corrupt),
     ]
 }
 
@@ -302,6 +303,9 @@ pub(super) fn responses() -> Vec<ClientResponse> {
         client_addresses: members.into(),
         queued: Filled { used: 5, limit: 65536 },
         kept: Filled { used: 300, limit: 1_000_000 },
+        kept_bytes: Filled { used: 9000, limit: 1 << 30 },
+        lag: Some(2),
+        usage: Usage { alarms: [Alarm { member: 1, kind: AlarmKind::NoSpace }].into(), ..Usage::default() },
         launches: [(NodeId(2), Launch::default())].into(),
         host: Host { version: "0.1.0".into(), uptime: Span::secs(7), ..Host::default() },
     };

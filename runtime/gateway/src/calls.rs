@@ -17,7 +17,7 @@ use ios_core::{
     client::{Ask, Outcome},
     ids::{NodeId, Revision},
     membership::Edit,
-    message::{ClientRequest, ClientResponse, ReadMode, Refusal, RequestKey, Status},
+    message::{ClientRequest, ClientResponse, ReadMode, Refusal, RequestKey, Status, Storage, Usage},
     service::store::{Transaction, codec::encode_list},
     time::{Span, Time},
 };
@@ -73,8 +73,8 @@ pub struct Member {
     pub status: Status,
     /// Changes before this revision are compacted.
     pub oldest: Revision,
-    /// Bytes of the state in memory.
-    pub state_bytes: u64,
+    pub usage: Usage,
+    pub storage: Storage,
     /// The time of day in nanoseconds since 1970.
     pub unix_ns: u64,
 }

@@ -5,7 +5,7 @@
 use http::StatusCode;
 use ios_core::{
     client::{WhyNotDone, WhyUnknown},
-    message::Refusal,
+    message::{AlarmKind, Refusal},
     service::store::Problem,
 };
 use std::borrow::Cow;
@@ -24,6 +24,7 @@ pub(crate) enum Code {
     Unimplemented = 12,
     Internal = 13,
     Unavailable = 14,
+    DataLoss = 15,
 }
 
 /// The reason why a call has failed.
@@ -71,6 +72,7 @@ pub(crate) const COMPACTED: Error = Error::new(OutOfRange, "etcdserver: mvcc: re
 pub(crate) const FUTURE_REVISION: Error =
     Error::new(OutOfRange, "etcdserver: mvcc: required revision is a future revision");
 pub(crate) const NO_SPACE: Error = Error::new(ResourceExhausted, "etcdserver: mvcc: database space exceeded");
+pub(crate) const CORRUPT: Error = Error::new(Code::DataLoss, "etcdserver: corrupt cluster");
 pub(crate) const LEASE_NOT_FOUND: Error = Error::new(NotFound, "etcdserver: requested lease not found");
 pub(crate) const LEASE_EXISTS: Error = Error::new(FailedPrecondition, "etcdserver: lease already exists");
 pub(crate) const TTL_TOO_LARGE: Error = Error::new(OutOfRange, "etcdserver: too large lease TTL");
@@ -116,7 +118,7 @@ impl Code {
             Self::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
             Self::Unimplemented => StatusCode::NOT_IMPLEMENTED,
             Self::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
-            Self::Unknown | Self::Internal => StatusCode::INTERNAL_SERVER_ERROR,
+            Self::Unknown | Self::Internal | Self::DataLoss => StatusCode::INTERNAL_SERVER_ERROR,
         }
     }
 }
@@ -144,7 +146,8 @@ impl From<Refusal> for Error {
             Refusal::NotLeader { .. } | Refusal::NotReady => NO_LEADER,
             Refusal::Overloaded { .. } => TOO_MANY_REQUESTS,
             Refusal::TooLarge { .. } => TOO_LARGE,
-            Refusal::Full { .. } | Refusal::NoStorage => NO_SPACE,
+            Refusal::Full { .. } | Refusal::NoStorage | Refusal::Alarm(AlarmKind::NoSpace) => NO_SPACE,
+            Refusal::Alarm(AlarmKind::Corrupt) => CORRUPT,
             Refusal::Compacted { .. } => COMPACTED,
             Refusal::Deposed { .. } | Refusal::Expired | Refusal::Stale => TIMED_OUT,
             Refusal::Invalid(_) | Refusal::NotServed { .. } => Error::with(InvalidArgument, refusal.to_string()),

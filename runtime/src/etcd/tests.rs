@@ -109,7 +109,13 @@ impl Side {
             }
         }
         self.port.turn(self.now, self.poll.registry(), &mut [0; 4096], &mut self.node);
-        let member = Member { status: self.status.clone(), oldest: Revision(1), state_bytes: 0, unix_ns: 0 };
+        let member = Member {
+            status: self.status.clone(),
+            oldest: Revision(1),
+            usage: Default::default(),
+            storage: Default::default(),
+            unix_ns: 0,
+        };
         self.port.serve(self.now, member.clone(), &mut self.node);
         let host_info = HostInfo {
             machine: Machine::watch(&std::env::temp_dir()).unwrap(),
@@ -130,6 +136,9 @@ impl Side {
             queued: Filled { used: 6, limit: 10 },
             kept: Filled { used: 7, limit: 100 },
             launches: BTreeMap::new(),
+            kept_bytes: Filled::default(),
+            lag: self.lag,
+            usage: Default::default(),
             host: Host::default(),
         };
         let page_data = PageData {

@@ -2,7 +2,7 @@
 //! those before it are taken back from the history.
 
 use super::{
-    Attach, Entry, Keys, LeaseId, List, Marks, Operation, Problem, Put, Revision, Store,
+    ALARMS_MAX, Alarm, Attach, Entry, Keys, LeaseId, List, Marks, Operation, Problem, Put, Revision, Store,
     history::Position,
     key::Key,
     leases::{TTL_MAX, TTL_MIN, Term},
@@ -107,6 +107,10 @@ impl Store {
                     execution.may_rewrite = true;
                     writer.done();
                 }
+                Operation::Alarm { alarm, is_active } => {
+                    self.set_alarm(alarm, is_active).ok_or(Problem::TooLarge)?;
+                    writer.done();
+                }
                 read => self.read(read, Need::All, writer)?,
             }
         }
@@ -171,6 +175,7 @@ impl Store {
         let before = mem::replace(entry, Entry::new(key_hash, Box::from(value), marks, change));
         self.sum = self.sum.wrapping_add(entry.hash);
         self.bytes += entry.weight(&key);
+        self.reserved_bytes += entry.reserved_weight(&key);
         self.forget(&key, &before, lease);
         self.history.push(modified, key, Some(before), false);
         Ok(())
@@ -244,6 +249,15 @@ impl Store {
                 None => drop(self.remove(&change.key)),
             }
         }
+    }
+
+    /// Raises or clears an alarm. Returns `None` if there would be too many.
+    pub(super) fn set_alarm(&mut self, alarm: Alarm, is_active: bool) -> Option<()> {
+        self.alarms.remove(&alarm);
+        if is_active {
+            (self.alarms.len() < ALARMS_MAX).then(|| self.alarms.insert(alarm))?;
+        }
+        Some(())
     }
 
     // ---- Leases.

@@ -24,7 +24,7 @@ pub const TTL_MIN: Span = Span::millis(100);
 pub const TTL_MAX: Span = Span::secs(100 * 365 * 24 * 3600);
 
 /// Approximate memory of a lease without keys.
-const LEASE_BYTES: u64 = 150;
+pub(super) const LEASE_BYTES: u64 = 150;
 
 /// The times of a lease.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -103,6 +103,10 @@ impl Leases {
     pub fn has_room(&self, lease: LeaseId, key: &[u8]) -> bool {
         let Some(lease) = self.leases.get(&lease) else { return false };
         lease.deletion_bytes + deletion_bytes(key) <= DELETIONS_MAX || lease.keys.contains(&Key::new(key))
+    }
+
+    pub fn count(&self) -> usize {
+        self.leases.len()
     }
 
     /// Approximate memory of all leases, without their keys.

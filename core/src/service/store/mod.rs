@@ -21,6 +21,7 @@ mod execute;
 mod history;
 mod key;
 mod leases;
+mod quota;
 mod read;
 mod restore;
 mod snapshot;
@@ -40,9 +41,10 @@ use crate::{
     backup::RestoredLeases,
     configuration::{Configuration, HISTORY_BYTES},
     ids::{LeaseId, Revision},
+    message::{Alarm, Filled, Usage},
     time::Time,
 };
-use alloc::{boxed::Box, string::ToString, vec::Vec};
+use alloc::{boxed::Box, collections::BTreeSet, string::ToString, vec::Vec};
 use core::mem;
 use entries::Entries;
 use history::{History, Position};
@@ -60,8 +62,8 @@ pub struct Limits {
     pub value: usize,
     /// An encoded request with all its operations.
     pub request: usize,
-    /// All keys, values and leases, with the memory that the store needs for each. Above it, requests that create keys
-    /// or leases or write longer values are refused.
+    /// All keys, values and leases, with the memory that the store needs for each. Above this quota, requests that
+    /// add data are refused, except within a [reserve for locks](quota).
     pub state: u64,
 }
 
@@ -76,6 +78,8 @@ impl Default for Limits {
 const ENTRY_BYTES: u64 = 200;
 /// Bytes that it needs for a key's place in its lease.
 const ATTACHED_BYTES: u64 = 50;
+/// Two kinds of alarms for each of 64 members.
+const ALARMS_MAX: usize = 128;
 
 /// The key-value store.
 ///
@@ -95,6 +99,10 @@ pub struct Store {
     leases: Leases,
     sum: u64,
     bytes: u64,
+    /// The part of `bytes` that counts against the [reserve](quota).
+    reserved_bytes: u64,
+    /// The alarms that operators have raised, at most [`ALARMS_MAX`].
+    alarms: BTreeSet<Alarm>,
     /// The snapshot in progress.
     taking: Option<snapshot::Taking>,
 }
@@ -147,6 +155,8 @@ impl Store {
             leases: Leases::default(),
             sum: 0,
             bytes: 0,
+            reserved_bytes: 0,
+            alarms: BTreeSet::new(),
             taking: None,
         }
     }
@@ -184,6 +194,7 @@ impl Store {
         }
         self.sum = self.sum.wrapping_add(entry.hash);
         self.bytes += entry.weight(&key);
+        self.reserved_bytes += entry.reserved_weight(&key);
         self.leases.move_key(&key, LeaseId::NONE, entry.marks.lease);
         self.entries.insert(key, key_hash, entry);
     }
@@ -200,6 +211,7 @@ impl Store {
         }
         self.sum = self.sum.wrapping_add(entry.hash);
         self.bytes += entry.weight(key);
+        self.reserved_bytes += entry.reserved_weight(key);
         let lease = entry.marks.lease;
         let before = mem::replace(found, entry);
         self.forget(key, &before, lease);
@@ -220,6 +232,7 @@ impl Store {
     fn forget(&mut self, key: &Key, before: &Entry, lease: LeaseId) {
         self.sum = self.sum.wrapping_sub(before.hash);
         self.bytes -= before.weight(key);
+        self.reserved_bytes -= before.reserved_weight(key);
         self.leases.move_key(key, before.marks.lease, lease);
     }
 
@@ -278,7 +291,9 @@ impl Service for Store {
         if access == Access::Read && needed == Access::Write {
             return Err(Objection::Invalid("a read cannot write".to_string()));
         }
-        self.check_sizes(List::new(request))
+        self.check_sizes(List::new(request))?;
+        self.check_alarms(List::new(request))?;
+        self.check_quota(List::new(request))
     }
 
     fn is_urgent(&self, request: &[u8]) -> bool {
@@ -310,6 +325,17 @@ impl Service for Store {
         self.history.bytes()
     }
 
+    fn usage(&self) -> Usage {
+        let quota = if self.limits.state == u64::MAX { 0 } else { self.limits.state };
+        Usage {
+            state: Filled { used: self.bytes(), limit: quota },
+            history: Filled { used: self.history.bytes(), limit: self.history_bytes },
+            keys: self.len() as u64,
+            leases: self.leases.count() as u64,
+            alarms: self.alarms.iter().copied().collect(),
+        }
+    }
+
     fn oldest(&self) -> Revision {
         self.history.compacted()
     }
@@ -327,7 +353,8 @@ impl Service for Store {
 
     fn fingerprint(&self) -> u64 {
         let (history, leases) = (self.history.fingerprint(), self.leases.fingerprint());
-        hash_words([self.sum, history, leases, self.log_time.0])
+        let state = hash_words([self.sum, history, leases, self.log_time.0]);
+        self.alarms.iter().fold(state, |hash, alarm| hash_words([hash, alarm.member, alarm.kind as u64]))
     }
 
     fn snapshot_begin(&mut self) {
@@ -364,9 +391,6 @@ impl Store {
         for operation in operations.items() {
             within(self.limits.key, operation.key().unwrap_or_default())?;
             within(self.limits.value, operation.value().unwrap_or_default())?;
-            if self.bytes() > self.limits.state && self.grows_by(&operation) {
-                return Err(Objection::Full { limit: self.limits.state });
-            }
             if let Operation::If { compares, then, otherwise } = operation {
                 for compare in compares.items() {
                     within(self.limits.key, compare.keys.longest())?;
@@ -376,18 +400,6 @@ impl Store {
             }
         }
         Ok(())
-    }
-
-    /// Whether an operation creates a key or a lease, or writes a longer value. One digit more in a number does not
-    /// count.
-    fn grows_by(&self, operation: &Operation<'_>) -> bool {
-        let (key, length) = match *operation {
-            Operation::Put(Put { key, value: Some(value), .. }) => (key, value.len()),
-            Operation::Increment { key, .. } => (key, 0),
-            Operation::PutSequential { .. } | Operation::Grant { .. } => return true,
-            _ => return false,
-        };
-        self.entries.get(key).is_none_or(|entry| entry.value.len() < length)
     }
 }
 

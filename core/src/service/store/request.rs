@@ -20,6 +20,7 @@
 //!            0c  revision u64                                compact
 //!            0d  revision u64                                raise the revision
 //!            0e                                              allow rewrites
+//!            0f  member u64  kind u8  active u8              raise or clear an alarm
 //! keys       00 key | 01 from to | 02 from
 //! compare    keys  relation u8  target u8  (value | u64)
 //! ```
@@ -32,6 +33,7 @@ use super::{
 };
 use crate::{
     ids::{LeaseId, Revision},
+    message::{Alarm, AlarmKind},
     service::Access,
     time::Span,
 };
@@ -280,6 +282,11 @@ pub enum Operation<'a> {
     /// Lets the operations after it change a key that this request has changed already. Each change is an event. Etcd
     /// accepts some transactions that put and delete the same key.
     AllowRewrites,
+    /// Raises or clears an alarm. The revision stays.
+    Alarm {
+        alarm: Alarm,
+        is_active: bool,
+    },
 }
 
 impl<'a> Operation<'a> {
@@ -333,6 +340,7 @@ impl<'a> Operation<'a> {
             Operation::Compact { .. } => "compaction",
             Operation::Raise { .. } => "raise of the revision",
             Operation::AllowRewrites => "permission to rewrite",
+            Operation::Alarm { .. } => "change of an alarm",
         }
     }
 
@@ -358,7 +366,7 @@ impl<'a> Operation<'a> {
 
     /// Whether it must be the only operation of its request: it concerns the store and not its keys.
     fn is_alone(&self) -> bool {
-        use Operation::{Compact, Grant, Leases, Raise, Refresh, Revoke, ShowLease};
+        use Operation::{Alarm, Compact, Grant, Leases, Raise, Refresh, Revoke, ShowLease};
         matches!(
             self,
             Grant { .. }
@@ -368,6 +376,7 @@ impl<'a> Operation<'a> {
                 | Leases { .. }
                 | Compact { .. }
                 | Raise { .. }
+                | Alarm { .. }
         )
     }
 }
@@ -386,6 +395,7 @@ const LEASES: u8 = 11;
 const COMPACT: u8 = 12;
 const RAISE: u8 = 13;
 const ALLOW_REWRITES: u8 = 14;
+const ALARM: u8 = 15;
 
 /// The flags of a range: which optional fields follow. The last two are the [`Part`].
 mod range_flags {
@@ -570,6 +580,11 @@ impl<'a> Item<'a> for Operation<'a> {
             Operation::Compact { revision } => push_numbers(out, COMPACT, [revision.0]),
             Operation::Raise { revision } => push_numbers(out, RAISE, [revision.0]),
             Operation::AllowRewrites => out.push(ALLOW_REWRITES),
+            Operation::Alarm { alarm, is_active } => {
+                out.push(ALARM);
+                alarm.encode(out);
+                out.push(u8::from(is_active));
+            }
         }
     }
 
@@ -601,6 +616,7 @@ impl<'a> Item<'a> for Operation<'a> {
             COMPACT => Operation::Compact { revision: Revision(from.u64()?) },
             RAISE => Operation::Raise { revision: Revision(from.u64()?) },
             ALLOW_REWRITES => Operation::AllowRewrites,
+            ALARM => Operation::Alarm { alarm: Alarm::decode(from)?, is_active: from.flag()? },
             _ => return None,
         })
     }
@@ -618,6 +634,18 @@ impl<'a> Item<'a> for LeaseId {
 
     fn decode(from: &mut Cursor<'a>) -> Option<Self> {
         from.u64().map(LeaseId)
+    }
+}
+
+impl<'a> Item<'a> for Alarm {
+    fn encode(&self, out: &mut Vec<u8>) {
+        push_words(out, [self.member]);
+        out.push(self.kind as u8);
+    }
+
+    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
+        let member = from.u64()?;
+        Some(Alarm { member, kind: *[AlarmKind::NoSpace, AlarmKind::Corrupt].get(usize::from(from.u8()?))? })
     }
 }
 

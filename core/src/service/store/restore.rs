@@ -12,7 +12,8 @@ impl Store {
         self.leases.from(LeaseId::NONE, self.log_time)
     }
 
-    /// Drops the history, and the leases that are over or not wanted. Returns the highest revision or counted lease id.
+    /// Drops the history, the alarms, and the leases that are over or not wanted. Returns the highest revision or
+    /// counted lease id.
     pub(super) fn forget_old_cluster(&mut self, leases: RestoredLeases) -> u64 {
         // A backup has no history, but its entries still name their changes. No new change may get such a position.
         let changes = self.entries.range(Bound::Unbounded).map(|(_, entry)| entry.change.0);
@@ -24,6 +25,7 @@ impl Store {
             }
         }
         self.history = History::new(Position(end), self.revision);
+        self.alarms.clear();
         self.revision.0.max(self.leases.counter)
     }
 

@@ -1,15 +1,16 @@
 //! Snapshots of the store, part by part.
 //!
 //! ```text
-//! head    00  revision  log time  compacted revision  position of the first change  [next lease id, if restored]
+//! head    00  revision  log time  compacted revision  position of the first change  [next lease id  [alarm...]]
 //! lease   01  id  ttl  end                                                                  in the order of ids
 //! entry   02  created  modified  version  lease  change  key  value                         in the order of keys
 //! change  03  revision  deletes u8  key  had u8  [created modified version lease change  value]   in their order
 //! ```
-//! Numbers have 64 bits, keys have their length before them, and a value takes the rest of its part.
+//! The next lease id is 0 unless the cluster was restored. Numbers have 64 bits,
+//! keys have their length before them, and a value takes the rest of its part.
 
 use super::{
-    Capture, Captured, Entry, LeaseId, Marks, Revision, Store, Time,
+    Alarm, Capture, Captured, Entry, LeaseId, Marks, Revision, Store, Time,
     codec::{Cursor, Item, push_bytes, push_words},
     history::{Change, History, Position},
     key::Key,
@@ -27,7 +28,8 @@ const CHANGE: u8 = 3;
 
 /// Whether a part has the form of the store's first one.
 pub(crate) fn is_head(part: &[u8]) -> bool {
-    part.first() == Some(&HEAD) && [1 + 4 * 8, 1 + 5 * 8].contains(&part.len())
+    let is_long_form = part.len().checked_sub(1 + 5 * 8).is_some_and(|alarms| alarms.is_multiple_of(8 + 1));
+    part.first() == Some(&HEAD) && (part.len() == 1 + 4 * 8 || is_long_form)
 }
 
 /// Whether a part belongs to the history.
@@ -60,8 +62,9 @@ impl Store {
         let mut head = Vec::from([HEAD]);
         let (first, end) = (self.history.first(), self.history.end());
         push_words(&mut head, [self.revision.0, self.log_time.0, self.history.compacted().0, first.0]);
-        if self.leases.counter > 0 {
+        if self.leases.counter > 0 || !self.alarms.is_empty() {
             push_words(&mut head, [self.leases.counter]);
+            self.alarms.iter().for_each(|alarm| alarm.encode(&mut head));
         }
         let entries = Capture::begin();
         self.taking = Some(Taking { head: Some(head), entries, changes: first..end, stage: Stage::Leases });
@@ -123,9 +126,12 @@ impl Store {
                 (self.revision, self.log_time) = (revision, log_time);
                 self.history = History::new(first, compacted);
                 if !part.is_empty() {
-                    self.leases.counter = count(&mut part).filter(|counter| *counter > 0)?;
+                    self.leases.counter = count(&mut part).filter(|counter| *counter > 0 || !part.is_empty())?;
                 }
-                part.is_empty().then_some(())
+                while !part.is_empty() {
+                    self.set_alarm(Alarm::decode(&mut part)?, true)?;
+                }
+                Some(())
             }
             LEASE => {
                 let (lease, ttl, end) = (LeaseId(part.u64()?), Span(part.u64()?), Time(count(&mut part)?));

@@ -8,6 +8,7 @@ use super::{
 use crate::{ids::Index, time::Span};
 use alloc::{format, string::String, vec};
 
+mod quota;
 mod random;
 
 const TOO_LARGE: &str = "refused: the request concerns too many keys or bytes at once; divide it, set limits, or read \
@@ -462,7 +463,7 @@ fn many_leases_end_over_several_batches() {
 #[test]
 fn requests_are_checked_before_they_are_proposed() {
     let limits = Limits { key: 3, value: 4, request: 60, state: 1000 };
-    let mut shop = Shop { store: Store::new(limits), ..Shop::default() };
+    let shop = Shop { store: Store::new(limits), ..Shop::default() };
     let check = |shop: &Shop, access, operations: &[Operation<'_>]| {
         shop.store
             .check(access, &encode_list(operations))
@@ -478,18 +479,6 @@ fn requests_are_checked_before_they_are_proposed() {
     let hidden = Operation::If { compares: List::new(b""), then: List::new(&then), otherwise: List::new(b"") };
     assert_eq!(check(&shop, Access::Write, &[hidden]), refusal(3, 4));
     assert_eq!(check(&shop, Access::Read, &[hidden]), Err("Invalid(\"a read cannot write\")".to_string()));
-    for key in 0..5 {
-        shop.run(&[put(&[key], b"")]);
-    }
-    let full = Err("Full { limit: 1000 }".to_string());
-    let next = Operation::PutSequential { prefix: b"", value: b"", lease: LeaseId::NONE };
-    let grant = Operation::Grant { lease: LeaseId::NONE, ttl: Span::secs(1) };
-    for growth in [put(b"key", b"1234"), put(&[1], b"1"), Operation::Increment { key: b"n", by: 1 }, next, grant] {
-        assert_eq!(check(&shop, Access::Write, &[growth]), full, "{growth:?}");
-    }
-    for allowed in [DELETE, GET, put(&[1], b""), Operation::Increment { key: &[1], by: 1 }] {
-        assert_eq!(check(&shop, Access::Write, &[allowed]), Ok(()), "{allowed:?}");
-    }
 }
 
 #[test]
@@ -528,6 +517,7 @@ fn no_other_bytes_are_a_request() {
         Operation::Leases { from: LeaseId(1) },
         Operation::Compact { revision: Revision(1) },
         Operation::Raise { revision: Revision(1) },
+        Operation::Alarm { alarm: Alarm { member: 7, kind: crate::message::AlarmKind::Corrupt }, is_active: true },
     ] {
         assert_eq!(List::<Operation<'_>>::new(&encode(&[alone]).unwrap()).items().collect::<Vec<_>>(), [alone]);
         assert_eq!(encode(&[alone, GET]), Err(BadRequest::NotAlone(alone.name())));

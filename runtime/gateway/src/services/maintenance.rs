@@ -1,14 +1,14 @@
-//! The service `Maintenance`. Ios has nothing to defragment and no alarms, so those methods have little to do.
-//! `Snapshot` sends a [backup](crate::backup).
+//! The service `Maintenance`. Ios has nothing to defragment, so that method has little to do. `Snapshot` sends a
+//! [backup](crate::backup), and `Alarm` is in [`super::alarms`].
 
-use super::{outcome, request};
+use super::{alarms, outcome, request};
 use crate::{
     backup::{Encoder, Head, Progress},
     calls::{Call, Member},
     error::{self, Error},
     messages::etcdserverpb::{
-        AlarmRequest, AlarmResponse, DefragmentRequest, DefragmentResponse, HashKvRequest, HashKvResponse, HashRequest,
-        HashResponse, MoveLeaderRequest, MoveLeaderResponse, SnapshotResponse, StatusRequest, StatusResponse,
+        DefragmentRequest, DefragmentResponse, HashKvRequest, HashKvResponse, HashRequest, HashResponse,
+        MoveLeaderRequest, MoveLeaderResponse, SnapshotResponse, StatusRequest, StatusResponse,
     },
 };
 use bytes::Bytes;
@@ -29,28 +29,24 @@ const RETRY_AFTER: Span = Span::millis(20);
 pub async fn status(call: &Call, _: StatusRequest) -> Result<StatusResponse, Error> {
     Ok(call.member(|member| {
         let status = &member.status;
-        let errors = status.leader.is_none().then(|| error::NO_LEADER.text.into_owned());
+        let no_leader = status.leader.is_none().then(|| error::NO_LEADER.text.into_owned());
+        let state = member.usage.state;
         StatusResponse {
             header: call.header(status.revision),
             version: call.version().to_string(),
-            db_size: member.state_bytes.cast_signed(),
+            db_size: state.used.cast_signed(),
             leader: status.leader.map_or(0, Member::id_of),
             raft_index: status.commit_index.0,
             raft_term: member.term(),
             raft_applied_index: status.applied.0,
-            errors: errors.into_iter().collect(),
-            db_size_in_use: member.state_bytes.cast_signed(),
+            errors: no_leader.into_iter().chain(alarms::errors(member)).collect(),
+            db_size_in_use: state.used.cast_signed(),
             is_learner: member.is_learner(),
             storage_version: call.version().of_cluster().to_string(),
-            db_size_quota: 0,
+            db_size_quota: state.limit.try_into().unwrap_or(i64::MAX),
             downgrade_info: None,
         }
     }))
-}
-
-pub async fn alarm(call: &Call, _: AlarmRequest) -> Result<AlarmResponse, Error> {
-    let revision = call.member(|member| member.status.revision);
-    Ok(AlarmResponse { header: call.header(revision), alarms: Vec::new() })
 }
 
 /// As in etcd, the reply has no header.

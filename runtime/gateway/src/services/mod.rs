@@ -1,5 +1,6 @@
 //! The services of etcd: one function for each method.
 
+mod alarms;
 mod cluster;
 mod elections;
 pub(crate) mod health;
@@ -55,7 +56,7 @@ pub(crate) fn find(path: &str) -> Option<fn(Call) -> Serving> {
         "/etcdserverpb.Cluster/MemberUpdate" => unary(cluster::update),
         "/etcdserverpb.Cluster/MemberPromote" => unary(cluster::promote),
         "/etcdserverpb.Maintenance/Status" => unary(maintenance::status),
-        "/etcdserverpb.Maintenance/Alarm" => unary(maintenance::alarm),
+        "/etcdserverpb.Maintenance/Alarm" => unary(alarms::alarm),
         "/etcdserverpb.Maintenance/Defragment" => unary(maintenance::defragment),
         "/etcdserverpb.Maintenance/Hash" => unary(maintenance::hash),
         "/etcdserverpb.Maintenance/HashKV" => unary(maintenance::hash_kv),

@@ -20,7 +20,7 @@ use crate::{
 use bytes::Bytes;
 use ios_core::{
     client::{Ask, Outcome, WhyNotDone},
-    ids::{ClusterId, Incarnation, Index, NodeId, Revision, View},
+    ids::{ClusterId, Incarnation, Index, NodeId, View},
     journal::SnapshotSeal,
     membership::Roster,
     message::{ClientRequest, ClientResponse, DurableSnapshot, Refusal, RequestKey, Status},
@@ -109,7 +109,8 @@ impl World {
         Member {
             status,
             oldest: self.store.oldest(),
-            state_bytes: self.store.size(),
+            usage: self.store.usage(),
+            storage: Default::default(),
             unix_ns: 1_782_000_000_000_000_000,
         }
     }

@@ -1,0 +1,74 @@
+//! The method `Maintenance/Alarm`.
+//!
+//! A member shows NOSPACE while it is over its quota or its disk is full. That alarm blocks only growth and clears
+//! itself, so disarming it changes nothing. An alarm that an operator activates is replicated, and stays until it is
+//! disarmed, as in etcd.
+
+use super::{outcome, request};
+use crate::{
+    calls::{Call, Member},
+    error::{Code, Error},
+    messages::etcdserverpb::{AlarmMember, AlarmRequest, AlarmResponse, AlarmType, alarm_request::AlarmAction},
+};
+use ios_core::{
+    client::Ask,
+    message::{Alarm, AlarmKind, Storage},
+    service::store::Operation,
+};
+
+pub async fn alarm(call: &Call, asked: AlarmRequest) -> Result<AlarmResponse, Error> {
+    let kind = match asked.alarm() {
+        AlarmType::None => None,
+        AlarmType::Nospace => Some(AlarmKind::NoSpace),
+        AlarmType::Corrupt => Some(AlarmKind::Corrupt),
+    };
+    let alarms = match (asked.action(), kind) {
+        (AlarmAction::Get, _) => {
+            // `etcdctl endpoint health` relies on this call to fail at a member that cannot write.
+            if let Some(text) = call.member(disk_error) {
+                return Err(Error::with(Code::Unavailable, text));
+            }
+            call.member(active).into_iter().filter(|alarm| kind.is_none_or(|kind| kind == alarm.kind)).collect()
+        }
+        (_, None) => Vec::new(),
+        (action, Some(kind)) => {
+            let (alarm, is_active) = (Alarm { member: asked.member_id, kind }, action == AlarmAction::Activate);
+            let was_raised = call.member(|member| member.usage.alarms.contains(&alarm));
+            let (_, reply) = call.execute(Ask::Write, request(Operation::Alarm { alarm, is_active })).await?;
+            outcome(&reply)?;
+            // The answer to a deactivation lists only what has really ended.
+            Vec::from_iter((is_active || was_raised).then_some(alarm))
+        }
+    };
+    let header = call.header(call.member(|member| member.status.revision));
+    Ok(AlarmResponse { header, alarms: alarms.into_iter().map(to_message).collect() })
+}
+
+/// The alarms, and any failure of the disk, as the `errors` of `Maintenance/Status`.
+pub(super) fn errors(member: &Member) -> impl Iterator<Item = String> {
+    let alarms = active(member).into_iter().map(|alarm| format!("memberID:{} alarm:{} ", alarm.member, alarm.kind));
+    alarms.chain(disk_error(member))
+}
+
+fn active(member: &Member) -> Vec<Alarm> {
+    let mut alarms = member.usage.alarms.clone();
+    let no_space = Alarm { member: Member::id_of(member.status.node), kind: AlarmKind::NoSpace };
+    if (member.usage.state.exceeds(100) || member.storage == Storage::Full) && !alarms.contains(&no_space) {
+        alarms.push(no_space);
+    }
+    alarms
+}
+
+/// A failure of the disk for which etcd has no alarm.
+fn disk_error(member: &Member) -> Option<String> {
+    let has_failed = !matches!(member.storage, Storage::Writable | Storage::Full);
+    has_failed.then(|| format!("this member cannot write to its disk: {}", member.storage))
+}
+
+fn to_message(Alarm { member, kind }: Alarm) -> AlarmMember {
+    let alarm = match kind {
+        AlarmKind::NoSpace => AlarmType::Nospace,
+        AlarmKind::Corrupt => AlarmType::Corrupt,
+    };
+    AlarmMember { member_id: member, alarm: alarm.into() }
+}
