@@ -1,106 +1,304 @@
-# Alert rules for Prometheus. Load them with `rule_files` and scrape /metrics of every member under one job for each
-# cluster. `ios doctor --endpoints HOST:PORT` judges by the same limits and says the next step; any member's client
-# address will do. The test `alerts_and_dashboard_use_metrics_that_exist` checks the names.
+# Alert rules for Prometheus. Load them with `rule_files`, and scrape /metrics of every member under one job for each
+# cluster. Each finding of `ios doctor` has an alert with the same name, and `runbook` names its section in the docs.
+# `ios doctor --endpoints HOST:PORT` prints the next step; any member's client address will do.
 groups:
-  - name: ios
+  - name: ios-members
     rules:
-      - alert: IosNoAnswer
-        expr: absent(ios_members)
-        for: 2m
+      - alert: IosDataDirectoryGone
+        expr: ios_condition{name="data-directory-gone"} == 1
         labels: { severity: critical }
         annotations:
-          summary: No member answers Prometheus.
-          command: ios doctor
-
+          summary: "{{ $labels.instance }}: the data directory is gone, and the member's data is only in memory"
+          runbook: docs/runbook.md#data-directory-gone
+      - alert: IosDiskFull
+        expr: ios_condition{name="disk-full"} == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }}: the disk is full"
+          runbook: docs/runbook.md#disk-full
+      - alert: IosDiskReadOnly
+        expr: ios_condition{name="disk-read-only"} == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }}: the file system is read-only"
+          runbook: docs/runbook.md#disk-read-only
+      - alert: IosDiskPermissionDenied
+        expr: ios_condition{name="disk-permission-denied"} == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }}: the member may not write its files"
+          runbook: docs/runbook.md#disk-permission-denied
+      - alert: IosDiskStalled
+        expr: ios_condition{name="disk-stalled"} == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }}: the disk hangs"
+          runbook: docs/runbook.md#disk-stalled
+      - alert: IosOutOfResources
+        expr: ios_condition{name="out-of-resources"} == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }}: the system lacks memory or file descriptors"
+          runbook: docs/runbook.md#out-of-resources
+      - alert: IosBootstrapping
+        expr: ios_condition{name="bootstrapping"} == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }}: the new cluster waits for members"
+          runbook: docs/runbook.md#bootstrapping
+      - alert: IosLearner
+        expr: ios_condition{name="learner"} == 1
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }}: the member has no vote"
+          runbook: docs/runbook.md#learner
       - alert: IosNoLeader
-        expr: ios_has_leader == 0
+        expr: ios_condition{name="no-leader"} == 1
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} has known no leader for a minute: it serves no reads and no writes."
-          command: ios doctor
-
-      - alert: IosMemberDown
-        expr: ios_peers_connected < ios_members - 1
+          summary: "{{ $labels.instance }}: the member knows no leader"
+          runbook: docs/runbook.md#no-leader
+      - alert: IosRepairing
+        expr: ios_condition{name="repairing"} == 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }}: the disk lost log entries, and they are not repaired yet"
+          runbook: docs/runbook.md#repairing
+      - alert: IosBehind
+        expr: >
+          ios_condition{name="behind"} == 1 or max by (job) (ios_commit_index) - on (job) group_right ()
+          ios_applied_index > 4096
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }}: the member lags behind the others"
+          runbook: docs/runbook.md#behind
+      - alert: IosPeerUnreachable
+        expr: ios_condition{name="peer-unreachable"} == 1
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} is connected to {{ $value }} other members, which are not all."
-          command: ios doctor
-
-      - alert: IosNoCommits
-        expr: (ios_last_log_index > ios_commit_index or ios_requests_queued > 0) and delta(ios_commit_index[2m]) == 0
+          summary: "{{ $labels.instance }}: the member has no link to another one"
+          runbook: docs/runbook.md#peer-unreachable
+      - alert: IosCommitsStalled
+        expr: ios_condition{name="commits-stalled"} == 1
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "Writes wait at {{ $labels.instance }}, and nothing has been committed for two minutes."
-          command: ios doctor
-
-      - alert: IosMemberBehind
-        expr: max by (job) (ios_commit_index) - on (job) group_right () ios_applied_index > 4096
+          summary: "{{ $labels.instance }}: writes wait, and nothing is committed"
+          runbook: docs/runbook.md#commits-stalled
+      - alert: IosLogFull
+        expr: ios_condition{name="log-full"} == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }}: the log is full, so writes are refused"
+          runbook: docs/runbook.md#log-full
+      - alert: IosQuotaExceeded
+        expr: ios_condition{name="quota-exceeded"} == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }}: the store is full, so writes that add data are refused"
+          runbook: docs/runbook.md#quota-exceeded
+      - alert: IosAlarm
+        expr: ios_condition{name="alarm"} == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }}: an operator's alarm blocks writes"
+          runbook: docs/runbook.md#alarm
+      - alert: IosConnectionsRefused
+        expr: ios_condition{name="connections-refused"} == 1
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }}: the member refuses connections"
+          runbook: docs/runbook.md#connections-refused
+      - alert: IosOverloaded
+        expr: ios_condition{name="overloaded"} == 1
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }}: the member is overloaded"
+          runbook: docs/runbook.md#overloaded
+      - alert: IosClientMemory
+        expr: ios_condition{name="client-memory"} == 1
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }}: the memory for clients runs out"
+          runbook: docs/runbook.md#client-memory
+      - alert: IosCertificateInvalid
+        expr: ios_condition{name="certificate-invalid"} == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }}: the TLS certificate has expired, or is not valid yet"
+          runbook: docs/runbook.md#certificate-invalid
+      - alert: IosAddressChanged
+        expr: ios_condition{name="address-changed"} == 1
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} is {{ $value }} log entries behind."
-          command: ios doctor
-
+          summary: "{{ $labels.instance }}: the cluster knows the member by another address"
+          runbook: docs/runbook.md#address-changed
+      - alert: IosQuotaNearlyFull
+        expr: ios_condition{name="quota-nearly-full"} == 1
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }}: the state is above 80 % of max_state_bytes"
+          runbook: docs/runbook.md#quota-nearly-full
       - alert: IosDiskNearlyFull
-        expr: ios_disk_free_bytes / ios_disk_size_bytes < 0.1 and ios_disk_free_bytes < 10 * 1024 * 1024 * 1024
+        expr: ios_condition{name="disk-nearly-full"} == 1
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: "The disk of {{ $labels.instance }} is nearly full. Without space a member takes no writes."
-          command: ios doctor
-
-      - alert: IosSlowSyncs
-        expr: histogram_quantile(0.99, rate(ios_disk_sync_duration_seconds_bucket[5m])) > 0.025
+          summary: "{{ $labels.instance }}: less than a tenth of the disk, and less than 10 GiB, is free"
+          runbook: docs/runbook.md#disk-nearly-full
+      - alert: IosDiskSlow
+        expr: ios_condition{name="disk-slow"} == 1
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "One of a hundred syncs at {{ $labels.instance }} takes {{ $value | humanizeDuration }} or longer."
-          command: ios doctor
-
-      - alert: IosSlowWrites
-        expr: histogram_quantile(0.99, sum by (job, le) (rate(ios_request_duration_seconds_bucket{kind="write"}[5m]))) > 1
+          summary: "{{ $labels.instance }}: one sync in a hundred takes longer than 25 ms"
+          runbook: docs/runbook.md#disk-slow
+      - alert: IosMemoryNearlyFull
+        expr: ios_condition{name="memory-nearly-full"} == 1
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "One of a hundred writes to {{ $labels.job }} takes {{ $value | humanizeDuration }} or longer."
-          command: ios doctor
-
-      - alert: IosLogIncomplete
-        expr: ios_log_incomplete == 1 or ios_log_entries_missing > 0
-        for: 10m
+          summary: "{{ $labels.instance }}: 90 % of the memory of the machine or the container are used"
+          runbook: docs/runbook.md#memory-nearly-full
+      - alert: IosLogNearlyFull
+        expr: ios_condition{name="log-nearly-full"} == 1
+        for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "The disk of {{ $labels.instance }} lost log entries, and they are not repaired yet."
-          command: ios doctor
+          summary: "{{ $labels.instance }}: the log is above 80 % of length or length_bytes"
+          runbook: docs/runbook.md#log-nearly-full
+      - alert: IosConnectionsNearlyFull
+        expr: ios_condition{name="connections-nearly-full"} == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }}: a port has over 80 % of its connections"
+          runbook: docs/runbook.md#connections-nearly-full
+      - alert: IosFileLimitLow
+        expr: ios_condition{name="file-limit-low"} == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }}: the limit of open files is too low for clients_max"
+          runbook: docs/runbook.md#file-limit-low
+      - alert: IosManyElections
+        expr: ios_condition{name="many-elections"} == 1
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }}: five unplanned elections in ten minutes. Transfers and orderly stops do not count"
+          runbook: docs/runbook.md#many-elections
+      - alert: IosNotDurable
+        expr: ios_condition{name="not-durable"} == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }}: [unsafe] lets a power loss destroy acknowledged writes"
+          runbook: docs/runbook.md#not-durable
+      - alert: IosListensOnLoopback
+        expr: ios_condition{name="listens-on-loopback"} == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }}: the member listens on a loopback address, and its peers are on other machines"
+          runbook: docs/runbook.md#listens-on-loopback
+      - alert: IosCertificateExpiring
+        expr: ios_condition{name="certificate-expiring"} == 1
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }}: the certificate ends within 14 days and within a fifth of its lifetime"
+          runbook: docs/runbook.md#certificate-expiring
+      - alert: IosCertificateRejected
+        expr: ios_condition{name="certificate-rejected"} == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }}: new files for TLS are not valid, so the old ones stay in use"
+          runbook: docs/runbook.md#certificate-rejected
 
+  - name: ios-cluster
+    rules:
+      - alert: IosMemberDown
+        expr: up == 0 and on (job) count by (job) (last_over_time(ios_members[1d]))
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }}: a member does not answer: it is down, hangs, or still reads its state"
+          runbook: docs/runbook.md#member-down
+      - alert: IosOtherCluster
+        expr: count by (job) (count by (job, cluster_id) (ios_cluster_info{cluster_id!="none"})) > 1
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.job }}: members belong to different clusters"
+          runbook: docs/runbook.md#other-cluster
+      - alert: IosOtherMember
+        expr: count_values by (job) ("member", ios_member_id) > 1
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.job }}: a member answers at the address of another"
+          runbook: docs/runbook.md#other-member
+      - alert: IosAddressesDiffer
+        expr: count by (job) (count_values by (job) ("checksum", ios_addresses_checksum)) > 1
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: members know different addresses"
+          runbook: docs/runbook.md#addresses-differ
+      - alert: IosStateDiffers
+        expr: increase(ios_state_mismatches_total[1h]) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }}: two members have different data at the same index"
+          runbook: docs/runbook.md#state-differs
+      - alert: IosStaleView
+        expr: ios_view < on (job) group_left () max by (job) (ios_view) and ios_has_leader == 1
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }}: a member follows or leads an old view"
+          runbook: docs/runbook.md#stale-view
+      - alert: IosVersionsDiffer
+        expr: count by (job) (count by (job, version) (ios_build_info)) > 1
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: members run different versions"
+          runbook: docs/runbook.md#versions-differ
       - alert: IosClockOff
         expr: abs(ios_time_seconds - timestamp(ios_time_seconds)) > 1
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "The clock of {{ $labels.instance }} is off by {{ $value | humanizeDuration }}."
-          command: ios doctor
-
-      - alert: IosManyElections
-        expr: increase(ios_unplanned_elections_total[10m]) >= 5
+          summary: "{{ $labels.instance }}: a member's clock is wrong by more than a second"
+          runbook: docs/runbook.md#clock-off
+      - alert: IosNoAnswer
+        expr: absent(ios_members)
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "no member answers Prometheus"
+          runbook: docs/runbook.md#no-answer
+      - alert: IosSlowWrites
+        expr: >
+          histogram_quantile(0.99, sum by (job, le) (rate(ios_request_duration_seconds_bucket{kind="write"}[5m]))) > 1
+        for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} took part in {{ $value | humanize }} unplanned elections within ten minutes."
-          command: ios doctor
-
+          summary: "{{ $labels.job }}: one write in a hundred takes longer than a second"
+          runbook: docs/runbook.md#slow-writes
       - alert: IosRestarts
         expr: changes(ios_member_starts_total[15m]) > 2
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} starts again and again. Its log says why."
-          command: ios doctor
-
-      - alert: IosClientsRefused
-        expr: increase(ios_client_connections_refused_total[5m]) > 0
-        labels: { severity: warning }
-        annotations:
-          summary: "{{ $labels.instance }} refuses clients: there are more connections than it may have."
-          command: ios doctor
+          summary: "{{ $labels.instance }}: a member has started three times in 15 minutes"
+          runbook: docs/runbook.md#restarts

@@ -1,11 +1,12 @@
 //! Finds the problems of a cluster in the reports of its members, with the next step for each.
 //!
-//! [`WRONG`] lists the checks for present problems, [`SOON`] those for coming ones. Of the present problems of a member
-//! only the first is reported, because the others mostly follow from it. Coming problems are all reported.
+//! A member judges most [conditions] by itself, and [`remedies`] has the next step for each. The checks in this file
+//! compare members. Of a member's problems in [`CAUSES`] only the first is reported, because the others mostly follow
+//! from it. Those in [`OTHERS`] are all reported.
 
 mod addresses;
 mod advice;
-mod storage;
+mod remedies;
 mod text;
 
 use crate::{
@@ -14,26 +15,24 @@ use crate::{
     output::format_span,
     shell_commands::{find_listener, is_service, quoted},
 };
-use advice::{Advice, replace, replace_in_words, restart, running, start};
+use Check::{Compare, Own};
+use advice::{Advice, replace, replace_in_words, restart, start};
 use ios_core::{
     ids::NodeId,
-    message::{Filled, Host, Report, Status, Storage},
+    message::{Report, Status, Storage},
     time::Span,
 };
+use runtime::conditions::{self, Condition, LAG_MAX, names, unreachable_peers};
 
-/// Entries. Members do not answer at the same moment, so a smaller difference means nothing.
-const LAG_MAX: u64 = 4096;
-/// A disk slows all clients down if one of a hundred syncs takes longer.
-const SYNC_P99_MAX: Span = Span::millis(25);
 /// With a larger difference it is hard to compare the logs of several members.
 const CLOCKS_APART_MAX: Span = Span::secs(1);
-/// Unplanned elections in ten minutes. A healthy cluster has one only after a failure.
-const VIEWS_MAX: u64 = 5;
-/// Bytes. A disk is nearly full if less than this and less than a tenth of it is free.
-const DISK_FREE_MIN: u64 = 10 << 30;
+/// The name of the finding about a member that does not answer.
+const MEMBER_DOWN: &str = "member-down";
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Finding {
+    /// Its section in `docs/runbook.md`. The alert has the same name.
+    pub name: &'static str,
     /// Index of the member in the list that was examined. None for a problem of the whole cluster.
     pub member: Option<usize>,
     /// A present problem, not a coming one.
@@ -48,7 +47,13 @@ pub struct Finding {
 
 /// A sentence that describes a problem, and the next step.
 type Problem = (String, Advice);
-type Check = fn(&Subject<'_>) -> Option<Problem>;
+
+enum Check {
+    /// A condition that the member sees by itself, and its remedy.
+    Own(&'static Condition, fn(&Subject<'_>) -> Advice),
+    /// The name of a finding that needs the reports of others too, and its check.
+    Compare(&'static str, fn(&Subject<'_>) -> Option<Problem>),
+}
 
 /// The member under examination, which has answered, and all members.
 struct Subject<'a> {
@@ -60,62 +65,96 @@ struct Subject<'a> {
 }
 
 /// Checks for present problems. Causes come before their consequences.
-const WRONG: [Check; 15] = [
-    other_cluster,
-    addresses::harmful_loopback,
-    addresses::harmful,
-    addresses::moved,
-    other_member,
-    other_state,
-    storage::takes_no_writes,
-    not_founded,
-    without_vote,
-    no_leader,
-    deposed,
-    repairing,
-    behind,
-    cut_off,
-    overloaded,
+const CAUSES: &[Check] = &[
+    Compare("other-cluster", other_cluster),
+    Compare(conditions::LISTENS_ON_LOOPBACK.name, addresses::harmful_loopback),
+    Compare(addresses::DIFFER, addresses::harmful),
+    Own(&conditions::ADDRESS_CHANGED, remedies::address_changed),
+    Compare("other-member", other_member),
+    Compare("state-differs", other_state),
+    Own(&conditions::DATA_DIRECTORY_GONE, remedies::data_directory_gone),
+    Own(&conditions::DISK_FULL, remedies::disk_full),
+    Own(&conditions::DISK_READ_ONLY, remedies::disk_read_only),
+    Own(&conditions::DISK_PERMISSION_DENIED, remedies::disk_permission_denied),
+    Own(&conditions::DISK_STALLED, remedies::disk_stalled),
+    Own(&conditions::OUT_OF_RESOURCES, remedies::out_of_resources),
+    Own(&conditions::BOOTSTRAPPING, remedies::bootstrapping),
+    Own(&conditions::LEARNER, remedies::learner),
+    Own(&conditions::NO_LEADER, remedies::no_leader),
+    Compare("stale-view", deposed),
+    Compare(conditions::BEHIND.name, behind),
+    Compare(conditions::PEER_UNREACHABLE.name, cut_off),
+    Own(&conditions::COMMITS_STALLED, remedies::commits_stalled),
 ];
 
-/// Checks for coming problems.
-const SOON: [Check; 12] = [
-    not_durable,
-    slow_disk,
-    little_space,
-    little_memory,
-    few_files,
-    many_clients,
-    long_log,
-    unrest,
-    other_version,
-    addresses::harmless,
-    addresses::harmless_loopback,
-    clock_off,
+/// Checks for independent problems, and for coming ones.
+const OTHERS: &[Check] = &[
+    Own(&conditions::REPAIRING, remedies::repairing),
+    Own(&conditions::LOG_FULL, remedies::long_log),
+    Own(&conditions::QUOTA_EXCEEDED, remedies::quota),
+    Own(&conditions::ALARM, remedies::alarm),
+    Own(&conditions::CONNECTIONS_REFUSED, remedies::connections),
+    Own(&conditions::CERTIFICATE_INVALID, remedies::certificate),
+    Own(&conditions::OVERLOADED, remedies::overloaded),
+    Own(&conditions::CLIENT_MEMORY, remedies::client_memory),
+    Own(&conditions::NOT_DURABLE, remedies::not_durable),
+    Own(&conditions::DISK_SLOW, remedies::disk_slow),
+    Own(&conditions::DISK_NEARLY_FULL, remedies::disk_nearly_full),
+    Own(&conditions::MEMORY_NEARLY_FULL, remedies::memory_nearly_full),
+    Own(&conditions::FILE_LIMIT_LOW, remedies::file_limit_low),
+    Own(&conditions::CONNECTIONS_NEARLY_FULL, remedies::connections),
+    Own(&conditions::LOG_NEARLY_FULL, remedies::long_log),
+    Own(&conditions::QUOTA_NEARLY_FULL, remedies::quota),
+    Own(&conditions::MANY_ELECTIONS, remedies::many_elections),
+    Own(&conditions::CERTIFICATE_EXPIRING, remedies::certificate),
+    Own(&conditions::CERTIFICATE_REJECTED, remedies::certificate),
+    Compare("versions-differ", other_version),
+    Compare(addresses::DIFFER, addresses::harmless),
+    Compare(conditions::LISTENS_ON_LOOPBACK.name, addresses::harmless_loopback),
+    Compare("clock-off", clock_off),
 ];
 
 /// Runs all checks on all members.
 pub fn diagnose(members: &[Member]) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (position, member) in members.iter().enumerate() {
-        let mut add = |now, (what, advice): Problem| {
+        let mut add = |name, now, (what, advice): Problem| {
             let Advice { text: next_step, commands } = advice;
-            findings.push(Finding { member: Some(position), now, what, next_step, commands });
+            findings.push(Finding { name, member: Some(position), now, what, next_step, commands });
         };
-        match &member.answer {
-            Err(error) => add(true, silent(member, error, members)),
-            Ok(report) => {
-                let subject = Subject { position, member, report, status: &report.status, all: members };
-                WRONG.iter().find_map(|check| check(&subject)).into_iter().for_each(|found| add(true, found));
-                SOON.iter().filter_map(|check| check(&subject)).for_each(|found| add(false, found));
+        let report = match &member.answer {
+            Ok(report) => report,
+            Err(error) => {
+                add(MEMBER_DOWN, true, silent(member, error, members));
+                continue;
             }
+        };
+        let subject = Subject { position, member, report, status: &report.status, all: members };
+        let run = |check: &'static Check| Some((check, check.run(&subject)?));
+        if let Some((check, problem)) = CAUSES.iter().find_map(run) {
+            add(check.name(), true, problem);
+        }
+        for (check, problem) in OTHERS.iter().filter_map(run) {
+            add(check.name(), matches!(check, Own(condition, _) if condition.is_error), problem);
         }
     }
     findings
 }
 
-fn names(nodes: &[NodeId]) -> String {
-    nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+impl Check {
+    fn name(&self) -> &'static str {
+        match self {
+            Own(condition, _) => condition.name,
+            Compare(name, _) => name,
+        }
+    }
+
+    fn run(&self, subject: &Subject<'_>) -> Option<Problem> {
+        match self {
+            Own(condition, remedy) => Some((condition.describe(subject.report)?, remedy(subject))),
+            Compare(_, check) => check(subject),
+        }
+    }
 }
 
 fn problem(what: impl Into<String>, next_step: impl Into<Advice>) -> Option<Problem> {
@@ -136,8 +175,7 @@ impl Subject<'_> {
 
     /// Members to which this one has no connection.
     fn missing(&self) -> Vec<NodeId> {
-        let Status { members, reachable, .. } = self.status;
-        members.iter().filter(|peer| !reachable.contains(peer)).copied().collect()
+        unreachable_peers(self.status)
     }
 
     /// Its configuration file, as a part of a sentence.
@@ -251,48 +289,6 @@ fn other_state(subject: &Subject<'_>) -> Option<Problem> {
     problem(what, "this is a bug in Ios: keep copies of both data directories and report it")
 }
 
-fn not_founded(subject: &Subject<'_>) -> Option<Problem> {
-    if subject.status.cluster.is_some() {
-        return None;
-    }
-    let (count, missing) = (subject.status.members.len(), names(&subject.missing()));
-    let what = format!("first start: waiting until all {count} members have been up once; missing: {missing}");
-    problem(what, "start the missing members; if they run, check their `peer` addresses and the network")
-}
-
-fn without_vote(subject: &Subject<'_>) -> Option<Problem> {
-    if subject.status.role != LEARNER {
-        return None;
-    }
-    let (id, running) = (subject.status.node.0, running(subject.member, subject.all));
-    if !subject.status.members.contains(&subject.status.node) {
-        let next =
-            format!("a removed one stops by itself; to add a new one: `ios member add {id} --endpoints {running}`");
-        return problem("it is not a member", next);
-    }
-    let next = format!(
-        "with `--replace` or `replace = \"auto\"` it takes the vote of the lost disk by itself, and its log says when; \
-         to give it the vote now: `ios member replace {id} --endpoints {running}`"
-    );
-    problem("its disk is new and has no vote yet", next)
-}
-
-fn no_leader(subject: &Subject<'_>) -> Option<Problem> {
-    if subject.status.leader.is_some() {
-        return None;
-    }
-    match &subject.missing()[..] {
-        [] => problem(
-            "it knows no leader, although it reaches all members",
-            "an election is under way: run this command again in a few seconds",
-        ),
-        missing => problem(
-            format!("it knows no leader, and has no link to {}", names(missing)),
-            "start the stopped members, because a leader needs a quorum; if they run, check the network between them",
-        ),
-    }
-}
-
 /// A leader that lost its followers, or a follower of one, does not know yet that the others have a new leader.
 fn deposed(subject: &Subject<'_>) -> Option<Problem> {
     let leader = leader_of(subject.all, subject.status.cluster?)?.status()?;
@@ -303,23 +299,13 @@ fn deposed(subject: &Subject<'_>) -> Option<Problem> {
     problem(what, format!("check the network between it and {}", leader.node))
 }
 
-fn repairing(subject: &Subject<'_>) -> Option<Problem> {
-    let repairs = subject.status.log_incomplete || subject.status.unknown > 0;
-    let next = format!(
-        "wait until the repair is complete; if it happens again, stop the member and move its directory to another \
-         disk; {}",
-        replace_in_words(subject.member, subject.all)
-    );
-    repairs.then(|| ("its disk lost records, which are being repaired from other members".to_owned(), next.into()))
-}
-
 fn behind(subject: &Subject<'_>) -> Option<Problem> {
-    let ahead = subject.others().map(|other| other.status.commit_index).max()?;
-    let lag = ahead.0.saturating_sub(subject.status.applied.0);
-    (lag > LAG_MAX).then(|| {
-        let next = "wait while the number falls; if it does not, the member's disk or network is too slow";
-        (format!("it is {lag} entries behind"), next.into())
-    })
+    // A member that is cut off does not know how far the others are.
+    let ahead = subject.others().map(|other| other.status.commit_index.0).max().unwrap_or(0);
+    let lag = ahead.saturating_sub(subject.status.applied.0);
+    let what = (lag > LAG_MAX).then(|| format!("it is {lag} entries behind"));
+    let next = "wait while its lag in `ios status` falls; if it does not, the member's disk or network is too slow";
+    problem(what.or_else(|| conditions::BEHIND.describe(subject.report))?, next)
 }
 
 fn cut_off(subject: &Subject<'_>) -> Option<Problem> {
@@ -341,81 +327,7 @@ fn cut_off(subject: &Subject<'_>) -> Option<Problem> {
     })
 }
 
-fn overloaded(subject: &Subject<'_>) -> Option<Problem> {
-    let Filled { used, limit } = subject.report.queued;
-    let what = || format!("it is overloaded: {used} of at most {limit} requests are queued");
-    let next = "reduce the load, or look for \"slow requests\" in its log: these lines name the cause";
-    subject.report.queued.exceeds(80).then(|| (what(), next.into()))
-}
-
 // ---- Coming problems.
-
-fn not_durable(subject: &Subject<'_>) -> Option<Problem> {
-    let what = "a power loss destroys writes that it has acknowledged";
-    let first = format!(
-        "if [unsafe] in {} has `forget`, leave it running and set up a new cluster; otherwise remove `persistence` \
-         from [unsafe]",
-        subject.file()
-    );
-    (!subject.report.host.durable).then(|| (what.to_owned(), restart(subject.member).after(&first)))
-}
-
-fn slow_disk(subject: &Subject<'_>) -> Option<Problem> {
-    let p99 = subject.report.host.sync_p99;
-    let what = || format!("its disk is slow: one sync of a hundred takes {} or longer", format_span(p99));
-    let next = "give the data directory a disk of its own, or a faster one";
-    (p99 > SYNC_P99_MAX).then(|| (what(), next.into()))
-}
-
-fn little_space(subject: &Subject<'_>) -> Option<Problem> {
-    let disk = subject.report.host.disk;
-    let free = disk.limit.saturating_sub(disk.used);
-    let what = || format!("its disk is nearly full: {} MiB are free", free >> 20);
-    let next =
-        format!("delete other files on the disk of {}: when it is full, the member accepts no writes", subject.data());
-    (disk.exceeds(90) && free < DISK_FREE_MIN).then(|| (what(), next.into()))
-}
-
-fn little_memory(subject: &Subject<'_>) -> Option<Problem> {
-    let memory = subject.report.host.memory;
-    let what = || format!("{} of {} MiB of memory are used on its machine", memory.used >> 20, memory.limit >> 20);
-    let next = "stop other processes there, or add memory: when memory runs out, the system kills the member";
-    memory.exceeds(90).then(|| (what(), next.into()))
-}
-
-fn few_files(subject: &Subject<'_>) -> Option<Problem> {
-    let Filled { used, limit } = subject.report.host.files;
-    let what = || format!("it may open {limit} files, but `clients_max` connections need {used}");
-    let next = format!(
-        "raise the hard limit to {used} (`ulimit -Hn`, or LimitNOFILE of systemd), or lower `clients_max` in {}; then \
-         restart it",
-        subject.file()
-    );
-    subject.report.host.files.exceeds(100).then(|| (what(), next.into()))
-}
-
-fn many_clients(subject: &Subject<'_>) -> Option<Problem> {
-    let Filled { used, limit } = subject.report.host.clients;
-    let what = || format!("{used} of at most {limit} clients are connected");
-    let next = format!("raise `clients_max` in {} and restart it, or let programs share connections", subject.file());
-    subject.report.host.clients.exceeds(80).then(|| (what(), next.into()))
-}
-
-fn long_log(subject: &Subject<'_>) -> Option<Problem> {
-    let Filled { used, limit } = subject.report.kept;
-    let what = || format!("its log holds {used} of at most {limit} batches: snapshots take too long");
-    let next = format!("raise `length` or `snapshot_block` in {} and restart it, or use a faster disk", subject.file());
-    subject.report.kept.exceeds(80).then(|| (what(), next.into()))
-}
-
-fn unrest(subject: &Subject<'_>) -> Option<Problem> {
-    let views = subject.report.host.views_lately;
-    let minutes = Host::UNREST_WITHIN.0 / Span::secs(60).0;
-    let what = || format!("it took part in {views} unplanned elections in the last {minutes} minutes");
-    let next = "look for a leader that crashed, or a disk, network or processor that stalls, or raise \
-                `election_timeout`";
-    (views >= VIEWS_MAX).then(|| (what(), next.into()))
-}
 
 fn other_version(subject: &Subject<'_>) -> Option<Problem> {
     let other = subject.outvoted_by(|report| report.host.version.clone())?;

@@ -10,6 +10,7 @@ use crate::{
     recover::advice::lost_quorum,
 };
 use ios_core::time::Span;
+use runtime::conditions::{COMMITS_STALLED, NO_LEADER};
 use serde_json::{Value, json};
 
 pub fn run(global: &Global) -> Result<Exit, Failure> {
@@ -37,6 +38,7 @@ pub fn run(global: &Global) -> Result<Exit, Failure> {
 /// that a quorum is lost for good.
 fn examine(members: &[Member], commit: &Result<Span, String>, lost: Option<Finding>) -> Vec<Finding> {
     let waits = |why: &String| Finding {
+        name: if leader(members).is_some() { COMMITS_STALLED.name } else { NO_LEADER.name },
         member: None,
         now: true,
         what: why.clone(),
@@ -75,6 +77,7 @@ fn summary(findings: &[Finding], members: &[Member], commit: &Result<Span, Strin
 fn to_json(finding: &Finding, members: &[Member]) -> Value {
     let member = finding.member.map(|position| &members[position]);
     json!({
+        "name": finding.name,
         "node": member.and_then(|member| member.node).map(|node| node.0),
         "address": member.map(|member| member.endpoint.clone()),
         "now": finding.now,

@@ -13,6 +13,7 @@
 
 use crate::{
     clock::{Clock, unix_ns, until},
+    conditions::Monitor,
     disk::Disk,
     etcd::EtcdPort,
     host_info::HostInfo,
@@ -27,7 +28,7 @@ use ios_core::{
     Node,
     ids::OpId,
     interface::{DiskAction, Fault, Input, Note, Output},
-    message::{ClientResponse, Refusal, RequestKey},
+    message::{ClientResponse, Filled, Host, Refusal, Refusals, Report, RequestKey},
     service::Service,
     time::{Span, Time},
     wire::{Encoder, FrameError},
@@ -83,6 +84,9 @@ pub(crate) struct EventLoop<S> {
     note_log: NoteLog,
     slow: SlowLog,
     host_info: HostInfo,
+    monitor: Monitor,
+    /// Requests that the node has refused as overloaded.
+    overloaded: u64,
     state: LoopState,
 }
 
@@ -155,6 +159,8 @@ impl<S: Service> EventLoop<S> {
             note_log: NoteLog::default(),
             slow,
             host_info,
+            monitor: Monitor::new(),
+            overloaded: 0,
             state,
         }
     }
@@ -193,6 +199,7 @@ impl<S: Service> EventLoop<S> {
         let busy = !self.state.inputs.is_empty() || self.peers.is_ready();
         let deadlines = [
             self.node.deadline().map(|(at, _)| at),
+            Some(self.monitor.deadline()),
             self.peers.deadline(),
             self.clients.deadline(),
             self.etcd.as_ref().and_then(EtcdPort::deadline),
@@ -251,33 +258,30 @@ impl<S: Service> EventLoop<S> {
 
     /// Lets the clients of etcd go on with what has arrived for them, and answers other requests over HTTP.
     fn serve_etcd(&mut self, now: Time) {
-        let Some(etcd) = &mut self.etcd else { return };
         // The answers of the first round leave in the second.
         for _ in 0..2 {
+            let Some(etcd) = &mut self.etcd else { return };
             if etcd.is_active(now) {
                 let (status, service) = (self.node.status(), self.node.service());
                 let (oldest, usage, storage) = (service.oldest(), service.usage(), self.disk.storage(now));
-                let member = Member { status, oldest, usage, storage, unix_ns: unix_ns() };
-                etcd.serve(now, member, &mut self.state.inputs);
+                etcd.serve(now, Member { status, oldest, usage, storage, unix_ns: unix_ns() }, &mut self.state.inputs);
             }
             if !etcd.has_requests() {
                 return;
             }
             let page_data = PageData {
-                report: self.node.report(),
+                report: self.report(now),
                 counters: &self.counters,
                 latencies: self.node.latencies(),
-                host_info: &self.host_info,
-                clients: self.clients.count(),
-                clients_refused: self.clients.refused(),
-                clients_held: self.clients.held(),
+                started_unix_ns: self.host_info.started_unix_ns,
+                unplanned_elections: self.host_info.elections.total,
+                refusals: self.refusals(),
+                clients_held: self.clients.memory().used,
                 dropped: self.peers.dropped(),
                 sync_times: self.disk.times(),
                 disk_outstanding: self.disk.outstanding(),
-                storage: self.disk.storage(now),
-                lag: self.node.lag(),
             };
-            etcd.answer(now, &page_data, &mut self.state.inputs);
+            self.etcd.iter_mut().for_each(|etcd| etcd.answer(now, &page_data, &mut self.state.inputs));
         }
     }
 
@@ -328,6 +332,10 @@ impl<S: Service> EventLoop<S> {
         self.clients.flush(&mut self.state.inputs);
         self.etcd.iter_mut().for_each(|etcd| etcd.flush(now));
         self.submit_operations(now);
+        if self.monitor.deadline() <= now {
+            let report = self.report(now);
+            self.monitor.check(now, &report, self.refusals());
+        }
         None
     }
 
@@ -337,9 +345,36 @@ impl<S: Service> EventLoop<S> {
         }
     }
 
+    /// The report of the node, with everything that only its driver knows.
+    fn report(&self, now: Time) -> Report {
+        let report = self.node.report();
+        let etcd = self.etcd.as_ref();
+        let memory = [self.clients.memory(), etcd.map_or(Filled::default(), EtcdPort::memory)];
+        let host = Host {
+            commit_wait: self.monitor.commit_wait(now, report.status.applied),
+            http_clients: etcd.map_or(Filled::default(), EtcdPort::connections),
+            client_memory: memory.into_iter().max_by_key(|it| it.used * 100 / it.limit.max(1)).unwrap_or_default(),
+            refusals: self.monitor.recent(self.refusals()),
+            certificate: etcd.and_then(EtcdPort::certificate),
+            ..self.host_info.report(now, self.clients.count(), self.disk.times(), self.disk.storage(now))
+        };
+        Report { host, ..report }
+    }
+
+    /// The refusals at all ports since the start.
+    fn refusals(&self) -> Refusals {
+        let etcd = self.etcd.as_ref().map_or(Refusals::default(), EtcdPort::refusals);
+        Refusals {
+            requests: etcd.requests + self.overloaded,
+            connections: etcd.connections + self.clients.refused(),
+            out_of_memory: etcd.out_of_memory + self.clients.closed_for_memory(),
+        }
+    }
+
     /// Distributes the node's outputs to the queues of connections and disk. Returns an end if the node stopped or
     /// fenced itself.
     fn queue_outputs(&mut self, now: Time) -> Option<End> {
+        self.complete_replies(now);
         let LoopState { inputs, out, operations, encoder, begun, unsendable, .. } = &mut self.state;
         let mut log_error = |error: &FrameError| log_unsendable(now, unsendable, error);
         let mut has_other_members = false;
@@ -354,14 +389,6 @@ impl<S: Service> EventLoop<S> {
                 Output::Reply { connection, response } if connection.is_local() => {
                     let etcd = self.etcd.as_mut().expect("only this port has local connections");
                     etcd.reply(now, connection, response, inputs);
-                }
-                Output::Reply { connection, response: ClientResponse::Report { tag, mut report } } => {
-                    report.host =
-                        self.host_info.report(now, self.clients.count(), self.disk.times(), self.disk.storage(now));
-                    let response = ClientResponse::Report { tag, report };
-                    if let Ok(answer) = encoder.encode_for_one(&response).inspect_err(&mut log_error) {
-                        self.clients.send(connection, answer, inputs);
-                    }
                 }
                 Output::Reply { connection, response } => {
                     match encoder.encode_for_one(&response).inspect_err(&mut log_error) {
@@ -401,6 +428,21 @@ impl<S: Service> EventLoop<S> {
             self.follow_members();
         }
         None
+    }
+
+    /// Adds the driver's facts to reports, and counts refusals.
+    fn complete_replies(&mut self, now: Time) {
+        let mut out = std::mem::take(&mut self.state.out);
+        for output in &mut out {
+            match output {
+                Output::Reply { response: ClientResponse::Report { report, .. }, .. } => **report = self.report(now),
+                Output::Reply { response: ClientResponse::Refused { refusal, .. }, .. } => {
+                    self.overloaded += u64::from(matches!(refusal, Refusal::Overloaded { .. }));
+                }
+                _ => {}
+            }
+        }
+        self.state.out = out;
     }
 
     /// Sends the last answers, for at most [`LINGER`].

@@ -149,11 +149,6 @@ impl HostInfo {
             ..Host::default()
         }
     }
-
-    /// Used and total bytes of the file system that holds the data directory, as read a few seconds ago.
-    pub(crate) fn disk(&self) -> Filled {
-        self.machine.latest().disk
-    }
 }
 
 /// Used and total bytes of the file system that holds the data directory.

@@ -23,6 +23,7 @@ pub mod notes;
 mod slow;
 mod log_limiter;
 pub mod host_info;
+pub mod conditions;
 pub mod clock;
 
 pub use event_loop::End;

@@ -27,7 +27,7 @@ const FULL_WITHIN: Span = Span::secs(30);
 /// Shortest and longest time that the disk stays full after the member has reported it.
 const FULL: (Span, Span) = (Span::millis(200), Span::millis(3000));
 /// The log message of a member with a full disk.
-const FULL_MESSAGE: &str = "the disk is full";
+const FULL_MESSAGE: &str = "disk is full";
 /// The additional time of each sync of a stuck disk, and the shortest and longest duration of the fault.
 const SYNC_DELAY: Span = Span::millis(1200);
 const STUCK: (Span, Span) = (Span::millis(2500), Span::millis(4000));

@@ -9,6 +9,9 @@ use crate::{
     shell_commands::{find_listener, quoted},
 };
 use ios_core::{ids::NodeId, message::Report};
+use runtime::conditions::LISTENS_ON_LOOPBACK;
+
+pub(super) const DIFFER: &str = "addresses-differ";
 
 /// An address that differs between this member's configuration and those of most others.
 struct Difference<'a> {
@@ -30,20 +33,6 @@ pub(super) fn harmless(subject: &Subject<'_>) -> Option<Problem> {
     describe(subject).filter(|_| !is_harmful(subject))
 }
 
-/// Clients are sent to the address that the cluster has recorded, and the member's own file names another one.
-pub(super) fn moved(subject: &Subject<'_>) -> Option<Problem> {
-    let node = subject.status.node;
-    let own = &subject.report.launches.get(&node)?.client;
-    let recorded = subject.report.client_addresses.get(&node).filter(|recorded| *recorded != own)?;
-    let what = format!("the cluster knows it as {recorded}, but {} says {own}", subject.file());
-    let next = format!(
-        "if it has moved, tell the cluster: `ios member move {} --client {own}`, with --peer if that has changed too; \
-         otherwise write {recorded} into the file, and restart it",
-        node.0
-    );
-    Some((what, next.into()))
-}
-
 /// The member listens where other machines cannot reach it, and lacks a link to one of them.
 pub(super) fn harmful_loopback(subject: &Subject<'_>) -> Option<Problem> {
     loopback(subject).filter(|_| !subject.missing().is_empty())
@@ -56,8 +45,7 @@ pub(super) fn harmless_loopback(subject: &Subject<'_>) -> Option<Problem> {
 
 fn loopback(subject: &Subject<'_>) -> Option<Problem> {
     let address = subject.report.host.loopback.as_ref()?;
-    let what =
-        format!("it listens for other members on {address}, a loopback address that their machines cannot reach");
+    let what = LISTENS_ON_LOOPBACK.describe(subject.report)?;
     let first = format!(
         "correct its name in /etc/hosts there, or set listen_peer = \"0.0.0.0:{}\" and listen_client likewise in {}",
         address.rsplit_once(':')?.1,

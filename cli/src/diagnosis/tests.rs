@@ -4,7 +4,10 @@ use super::{
     sample::{member, silent},
     *,
 };
-use ios_core::ids::{ClusterId, Index, NodeId, View};
+use ios_core::{
+    ids::{ClusterId, Index, NodeId, View},
+    message::Filled,
+};
 
 /// The findings about the second member after a change to its report. The first value is true for a present problem.
 fn said_of(change: impl FnOnce(&mut Report)) -> Vec<(bool, String)> {
@@ -33,6 +36,15 @@ fn nothing_is_wrong_with_a_healthy_cluster() {
 }
 
 #[test]
+fn every_condition_is_a_finding_and_every_finding_has_an_alert_with_a_runbook() {
+    let names: Vec<&str> = CAUSES.iter().chain(OTHERS).map(Check::name).chain([MEMBER_DOWN]).collect();
+    assert!(conditions::ALL.iter().all(|condition| names.contains(&condition.name)));
+    for name in names {
+        assert!(include_str!("../../../deploy/alerts.yml").contains(&format!("runbook.md#{name}\n")), "{name}");
+    }
+}
+
+#[test]
 fn every_present_problem_comes_with_advice() {
     check(true, "another cluster than n0", |report| report.status.cluster = Some(ClusterId(8)));
     check(true, "waiting until all 2 members have been up once; missing: n0", |report| {
@@ -48,7 +60,7 @@ fn every_present_problem_comes_with_advice() {
     check(true, "lost records", |report| report.status.log_incomplete = true);
     check(true, "--data /d/n1 --join 127.0.0.1:8080 --replace`", |report| report.status.unknown = 1);
     check(true, "it has no link to n0", |report| report.status.reachable = vec![NodeId(1)]);
-    check(true, "900 of at most 1000 requests", |report| report.queued = Filled { used: 900, limit: 1000 });
+    check(false, "900 of at most 1000 requests", |report| report.queued = Filled { used: 900, limit: 1000 });
     check(true, "it is in view 0.n1, while n0 leads view 1.n0", |report| {
         (report.status.view, report.status.leader) = (View { round: 0, node: NodeId(1) }, Some(NodeId(1)));
     });
@@ -76,7 +88,7 @@ fn a_member_that_stores_nothing_says_whether_it_returns_by_itself() {
 #[test]
 fn every_future_problem_comes_with_advice() {
     check(false, "[unsafe]", |report| report.host.durable = false);
-    check(false, "takes 30.0ms or longer", |report| report.host.sync_p99 = Span::millis(30));
+    check(false, "takes 30ms or longer", |report| report.host.sync_p99 = Span::millis(30));
     check(false, "512 MiB are free", |report| {
         report.host.disk = Filled { used: (100 << 30) - (512 << 20), limit: 100 << 30 };
     });

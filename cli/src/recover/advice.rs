@@ -46,6 +46,7 @@ fn recover_from_others(gone: NodeSet, members: &[Member]) -> Finding {
         machines => format!(" Seal those of {machines} there, and copy them to one machine for the last command."),
     };
     Finding {
+        name: runtime::conditions::NO_LEADER.name,
         member: None,
         now: true,
         what: format!("nothing is committed: the data of {} is gone, and the others are no quorum", names(gone)),

@@ -242,7 +242,7 @@ fn a_member_waits_while_its_file_system_is_read_only_and_the_others_go_on() {
     let tasks = || fs::read_dir(format!("/proc/{pid}/task")).unwrap().map_while(Result::ok);
     eventually("strace has all threads", || tasks().all(is_traced));
     assert_eq!(cluster.ios(&["put", "still", "here"]), "OK\n");
-    eventually("it says so", || cluster.log(leader).contains("the file system is read-only"));
+    eventually("it says so", || cluster.log(leader).contains("its file system is read-only"));
     // On SIGTERM `strace` detaches, and writes succeed again.
     rustix::process::kill_process(rustix::process::Pid::from_child(&strace), rustix::process::Signal::TERM).unwrap();
     strace.wait().unwrap();

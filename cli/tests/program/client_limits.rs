@@ -71,7 +71,10 @@ fn with_a_low_limit_of_open_files_clients_are_refused_with_a_reason() {
     let refused = cluster.command(&["get", "any", "--timeout", "3s"]).output().unwrap();
     let stderr = String::from_utf8_lossy(&refused.stderr);
     assert!(refused.status.code() == Some(4) && stderr.contains("overloaded"), "{stderr}");
-    assert!(cluster.ios(&["status"]).contains("leader"), "operators are answered");
+    let status = cluster.command(&["status"]).output().unwrap();
+    let table = String::from_utf8_lossy(&status.stdout);
+    assert!(table.contains("leader") && table.contains("it has refused clients"), "operators are answered: {table}");
+    assert_eq!(status.status.code(), Some(8));
     let log = cluster.log(0);
     assert!(log.contains("\"connections\":24") && log.contains("raise the hard limit"), "{log}");
     assert!(log.contains("too many client connections"), "{log}");

@@ -134,7 +134,6 @@ fn transfers_and_a_rolling_restart_are_no_election_trouble() {
     assert_eq!(findings(&cluster), []);
     assert!(!cluster.ios(&["status"]).contains("elections"));
     assert!(unplanned_elections(&cluster) <= 2, "only the bootstrap counts");
-    assert!(include_str!("../../../deploy/alerts.yml").contains("increase(ios_unplanned_elections_total[10m])"));
 
     cluster.kill((cluster.leader() + 1) % 3);
     assert_eq!(ask(&cluster, &["health", "--wait", "300ms"]).1, 8, "the wait ends");

@@ -23,7 +23,7 @@ fn stop(cluster: &mut Cluster, id: u8) {
 }
 
 /// The last file that contains `text`, and its offset there.
-fn find(directory: &Path, text: &[u8]) -> (PathBuf, usize) {
+pub fn find(directory: &Path, text: &[u8]) -> (PathBuf, usize) {
     let files = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
     let found = files.filter_map(|path| {
         let place = fs::read(&path).unwrap().windows(text.len()).position(|window| window == text)?;

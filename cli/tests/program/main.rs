@@ -9,6 +9,7 @@ mod bench;
 mod chaos;
 mod children;
 mod claims;
+mod conditions;
 mod config;
 mod client_limits;
 mod cluster_settings;

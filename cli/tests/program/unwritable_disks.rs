@@ -15,7 +15,7 @@ fn doctor(cluster: &Cluster) -> String {
 
 fn delete_data(cluster: &Cluster, id: u8) {
     fs::remove_dir_all(cluster.data(id)).unwrap();
-    eventually("the member notices", || cluster.log(id).contains("the data directory is gone"));
+    eventually("the member notices", || cluster.log(id).contains("its data directory is gone"));
 }
 
 #[test]
@@ -66,7 +66,7 @@ fn a_member_starts_on_a_full_or_read_only_disk_and_goes_on_when_it_may_write() {
 
     let filler = disk.fill();
     cluster.start_member(0);
-    eventually("it says so", || cluster.log(0).contains("the disk is full"));
+    eventually("it says so", || cluster.log(0).contains("its disk is full"));
     assert_eq!(cluster.ios(&["get", "a", "--read", "stale"]), "1\n");
     let found = doctor(&cluster);
     assert!(found.contains("its disk is full") && found.contains("the member continues by itself"), "{found}");
@@ -82,7 +82,7 @@ fn a_member_starts_on_a_full_or_read_only_disk_and_goes_on_when_it_may_write() {
         assert_success(&ios.arg(command).arg(&data).output().unwrap());
     }
     cluster.start_member(0);
-    eventually("it says so", || cluster.log(0).contains("the file system is read-only"));
+    eventually("it says so", || cluster.log(0).contains("its file system is read-only"));
     assert_eq!(cluster.ios(&["get", "a", "--read", "stale"]), "2\n");
     disk.remount("rw");
     cluster.ios(&["put", "a", "3"]);

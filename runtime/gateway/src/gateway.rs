@@ -10,7 +10,11 @@ use crate::{
 };
 use bytes::Bytes;
 use http::{Request, Response};
-use ios_core::{client::Outcome, message::ClientResponse, time::Time};
+use ios_core::{
+    client::Outcome,
+    message::{ClientResponse, Filled, Refusals},
+    time::Time,
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     rc::Rc,
@@ -77,6 +81,7 @@ pub struct Gateway {
     /// Number of calls and unanswered requests of each connection that has any.
     busy: BTreeMap<u64, usize>,
     responses: BTreeMap<u16, u64>,
+    refusals: Refusals,
 }
 
 impl Gateway {
@@ -100,6 +105,7 @@ impl Gateway {
             unanswered: BTreeSet::new(),
             busy: BTreeMap::new(),
             responses: BTreeMap::new(),
+            refusals: Refusals::default(),
         }
     }
 
@@ -200,6 +206,17 @@ impl Gateway {
     /// Number of responses to requests that are no gRPC, by status.
     pub fn responses(&self) -> &BTreeMap<u16, u64> {
         &self.responses
+    }
+
+    /// How often clients were turned away at one of the [`Limits`], or because the cluster was overloaded.
+    pub fn refusals(&self) -> Refusals {
+        self.refusals
+    }
+
+    /// Bytes held for all clients, out of [`Limits::held`].
+    pub fn memory(&self) -> Filled {
+        let used = self.held.values().sum::<usize>() + self.calls.held();
+        Filled { used: used as u64, limit: self.limits.held as u64 }
     }
 
     /// Whether [`Gateway::take_requests`] has any.
@@ -404,6 +421,7 @@ impl Gateway {
 
     fn open(&mut self, connection: u64, stream: u32, path: &str, needs_leader: bool) {
         let is_crowded = self.busy.len() >= self.limits.busy && !self.is_busy(connection);
+        self.refusals.connections += u64::from(is_crowded);
         let refusal = if self.calls.len() >= self.limits.calls || is_crowded {
             error::TOO_MANY_REQUESTS
         } else if !self.calls.has_member() || (needs_leader && !self.calls.has_leader()) {
@@ -421,6 +439,7 @@ impl Gateway {
     }
 
     fn finish(&mut self, connection: u64, stream: u32, result: Result<(), error::Error>) {
+        self.refusals.requests += u64::from(result == Err(error::TOO_MANY_REQUESTS));
         if let Some(protocol) = self.protocol_mut(connection) {
             protocol.finish(stream, result);
             self.active.insert(connection);
@@ -461,13 +480,14 @@ impl Gateway {
                 held => _ = self.held.insert(*number, held),
             }
         }
-        while self.held.values().sum::<usize>() + self.calls.held() > self.limits.held {
+        while self.memory().exceeds(100) {
             let mut all = self.held.clone();
             for (call, (connection, _)) in &self.origins {
                 *all.entry(*connection).or_default() += self.calls.held_by(*call);
             }
             let Some((most, _)) = all.into_iter().max_by_key(|(_, held)| *held) else { return };
             self.held.remove(&most);
+            self.refusals.out_of_memory += 1;
             self.close(most, "it holds most of the memory for clients, which is used up".to_owned());
         }
     }

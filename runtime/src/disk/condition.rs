@@ -43,8 +43,6 @@ pub(super) struct State {
     pub(super) full_at: Option<Time>,
     /// When the watch last checked the directory.
     checked_at: Time,
-    /// The state that was last logged.
-    logged: Storage,
     pub(super) failed_reads: LogLimiter,
 }
 
@@ -70,20 +68,13 @@ impl Condition {
         self.state().names.contains(&id)
     }
 
-    /// Records the result of a check by the watch and logs a changed state. Returns whether writes became blocked or
-    /// unblocked.
+    /// Records the result of a check by the watch. Returns whether writes became blocked or unblocked.
     pub(super) fn record_check(&self, now: Time, blocked: Option<Storage>) -> bool {
         let was_blocked = self.blocked.swap(blocked.is_some(), Ordering::AcqRel);
         let mut state = self.state();
         state.checked_at = now;
-        let news = was_blocked != blocked.is_some();
         state.blocked = blocked;
-        let storage = state.storage(now);
-        if std::mem::discriminant(&state.logged) != std::mem::discriminant(&storage) {
-            log(&storage);
-            state.logged = storage;
-        }
-        news
+        was_blocked != state.blocked.is_some()
     }
 
     /// Whether all writes are blocked.
@@ -103,23 +94,5 @@ impl State {
     fn storage(&self, now: Time) -> Storage {
         let full = self.full_at.filter(|at| now.since(*at) < FULL_FOR).map(|_| Storage::Full);
         self.blocked.as_ref().or(self.refused.values().next()).cloned().or(full).unwrap_or_default()
-    }
-}
-
-fn log(storage: &Storage) {
-    match storage {
-        Storage::Writable => tracing::info!("the data directory accepts writes again"),
-        Storage::Full => {
-            tracing::error!(
-                "the disk is full: free some space. Until then, this member will soon accept no new entries"
-            );
-        }
-        Storage::Gone(what) => tracing::error!(
-            "the data directory is gone: {what}. This member stores nothing more and acknowledges no writes. It \
-             answers reads from memory: before you stop it, see that other members have the data (`ios doctor`)"
-        ),
-        Storage::ReadOnly | Storage::Shortage(_) | Storage::Denied(_) | Storage::Silent => {
-            tracing::error!("nothing can be written to the data directory: {storage}. This member tries again");
-        }
     }
 }

@@ -38,7 +38,7 @@ use ios_core::{
     ids::ConnectionId,
     interface::Input,
     membership::Addresses,
-    message::{ClientResponse, Refusal, RequestKey},
+    message::{Certificate, ClientResponse, Filled, Refusal, Refusals, RequestKey},
     time::{Span, Time},
 };
 use ios_gateway::{Action, Gateway, HttpRequest, Limits, Member, Version, browsers::Names};
@@ -132,6 +132,8 @@ pub(crate) struct EtcdPort {
     last_command: u64,
     /// Tags of the calls that wait to learn whether this member is ready.
     readiness_checks: Vec<u64>,
+    /// Commands refused because too many connections were busy.
+    commands_refused: u64,
     /// Connections closed to make room for others.
     evicted: u64,
     evictions: LogLimiter,
@@ -180,6 +182,7 @@ impl EtcdPort {
             commands: BTreeMap::new(),
             last_command: FIRST_COMMAND,
             readiness_checks: Vec::new(),
+            commands_refused: 0,
             evicted: 0,
             evictions: LogLimiter::default(),
             sessions: Sessions::new(FIRST_SESSION, seed, now),
@@ -203,8 +206,28 @@ impl EtcdPort {
     }
 
     /// The state of the certificates, if this port speaks TLS.
-    pub(crate) fn tls_status(&self) -> Option<TlsStatus> {
+    fn tls_status(&self) -> Option<TlsStatus> {
         self.listeners.iter().find_map(|listener| listener.certificates.as_ref()).map(Certificates::status)
+    }
+
+    pub(crate) fn connections(&self) -> Filled {
+        Filled { used: self.sockets.len() as u64, limit: self.connections_max as u64 }
+    }
+
+    /// Bytes held for all connections.
+    pub(crate) fn memory(&self) -> Filled {
+        self.gateway.memory()
+    }
+
+    /// The refusals at this port's own limits since the start.
+    pub(crate) fn refusals(&self) -> Refusals {
+        let refusals = self.gateway.refusals();
+        Refusals { connections: refusals.connections + self.commands_refused, ..refusals }
+    }
+
+    pub(crate) fn certificate(&self) -> Option<Certificate> {
+        let TlsStatus { valid_from, expires, reload_error, .. } = self.tls_status()?;
+        Some(Certificate { not_before: valid_from, not_after: expires, reload_error })
     }
 
     /// Takes note that the poll reported waiting connections.
@@ -313,6 +336,7 @@ impl EtcdPort {
             let response = match page {
                 Page::Ready(response) => response,
                 Page::Ask(_) if self.gateway.is_crowded() => {
+                    self.commands_refused += 1;
                     Response::text(503, "not done: too many requests are under way; try again")
                 }
                 Page::Ask(command) => {

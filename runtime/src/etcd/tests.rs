@@ -1,13 +1,7 @@
 //! Tests of the port over loopback with simulated time, and of the pages of unhealthy members.
 
 use super::*;
-use crate::{
-    disk::SyncTimes,
-    host_info::{Elections, HostInfo, Machine},
-    http::VERSION,
-    notes::Counters,
-    opening::serve_meanwhile,
-};
+use crate::{disk::SyncTimes, http::VERSION, notes::Counters, opening::serve_meanwhile};
 use ios_core::{
     histogram::Latencies,
     ids::{ClusterId, Incarnation, Index, NodeId, Revision, View},
@@ -19,7 +13,6 @@ use mio::{Events, Poll, Waker};
 use std::{
     io::{self, Read, Write},
     net::{SocketAddr, TcpStream as Socket},
-    sync::Arc,
     time::Duration,
 };
 
@@ -117,17 +110,6 @@ impl Side {
             unix_ns: 0,
         };
         self.port.serve(self.now, member.clone(), &mut self.node);
-        let host_info = HostInfo {
-            machine: Machine::watch(&std::env::temp_dir()).unwrap(),
-            durable: true,
-            peers: BTreeMap::new(),
-            clients_max: 10,
-            files_wanted: 20,
-            started: Time(1),
-            started_unix_ns: 0,
-            elections: Elections::default(),
-            loopback: Arc::default(),
-        };
         let mut latencies = Latencies::default();
         latencies.reads.record(Span::micros(1500));
         let report = Report {
@@ -139,21 +121,19 @@ impl Side {
             kept_bytes: Filled::default(),
             lag: self.lag,
             usage: Default::default(),
-            host: Host::default(),
+            host: Host { clients: Filled { used: 4, limit: 10 }, storage: self.storage.clone(), ..Host::default() },
         };
         let page_data = PageData {
             report,
             counters: &self.counters,
             latencies: &latencies,
-            host_info: &host_info,
-            clients: 4,
-            clients_refused: 3,
+            started_unix_ns: 0,
+            unplanned_elections: 0,
+            refusals: Refusals { connections: 3, ..Refusals::default() },
             clients_held: 2,
             dropped: 5,
             sync_times: &SyncTimes::default(),
             disk_outstanding: 0,
-            storage: self.storage.clone(),
-            lag: self.lag,
         };
         self.port.answer(self.now, &page_data, &mut self.node);
         self.port.serve(self.now, member, &mut self.node);
@@ -358,16 +338,18 @@ fn readiness_reports_the_failed_check() {
     check(|side| side.status.leader = None, "[-]leader-known failed: no leader is known; the node is follower\n");
     check(
         |side| side.status.reachable.clear(),
-        "[-]leader-heard failed: no link to n0\n[+]caught-up ok\n[+]writable ok\nnot ready: leader-heard\n",
+        "[-]leader-heard failed: no link to n0\n[+]caught-up ok\n[+]writable ok\n[+]committing ok\n\
+         not ready: leader-heard\n",
     );
     check(|side| side.status.role = "stopping".to_owned(), "[-]running failed: the node is stopping\n");
     check(|side| side.status.role = "learner".to_owned(), "[-]running failed: the node is learner\n");
-    check(|side| side.lag = Some(4097), "[-]caught-up failed: the node is 4097 entries behind\n");
-    check(|side| side.lag = None, "[-]caught-up failed: the node waits for a snapshot, or repairs its log\n");
-    check(|side| side.storage = Storage::Full, "[-]writable failed: the disk takes no writes; see `ios doctor`\n");
+    check(|side| side.lag = Some(4097), "[-]caught-up failed: it is 4097 entries behind\n");
+    check(|side| side.lag = None, "[-]caught-up failed: it is behind, and waits for a snapshot\n");
+    check(|side| side.storage = Storage::Full, "[-]writable failed: its disk is full, so it stores nothing new\n");
     let mut side = side(status(|_| ()));
     side.lag = Some(4096);
-    let verbose = "[+]running ok\n[+]leader-known ok\n[+]leader-heard ok\n[+]caught-up ok\n[+]writable ok\nok\n";
+    let verbose = "[+]running ok\n[+]leader-known ok\n[+]leader-heard ok\n[+]caught-up ok\n[+]writable ok\n\
+                   [+]committing ok\nok\n";
     let of_etcd = "[+]data_corruption ok\n[+]serializable_read ok\n[+]linearizable_read ok\n[+]non_learner ok\n";
     assert_eq!(side.get("/readyz?verbose"), (200, format!("{of_etcd}{verbose}")));
     assert_eq!(side.get("/health"), (200, "{\"health\":\"true\",\"reason\":\"\"}\n".to_owned()));

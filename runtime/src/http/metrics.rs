@@ -4,7 +4,7 @@
 //! Alerts and dashboards rely on these names, so a metric never changes its meaning; a changed one gets a new name.
 
 use super::page_data::{PageData, ROLES, Traffic};
-use crate::{clock::unix_ns, host_info::process};
+use crate::{clock::unix_ns, conditions, host_info::process};
 use ios_core::{message::Storage, time::Span};
 use std::fmt::{Display, Write};
 
@@ -65,7 +65,9 @@ pub(super) fn page(page_data: &PageData<'_>, traffic: Traffic<'_>) -> String {
     page.family("ios_build_info", "gauge", "The version that runs, as a label.");
     page.labelled("ios_build_info", "version", super::VERSION, 1);
     member(&mut page, page_data);
+    problems(&mut page, page_data);
     log(&mut page, page_data);
+    store(&mut page, page_data);
     requests(&mut page, page_data);
     connections(&mut page, page_data, traffic);
     tls(&mut page, traffic);
@@ -95,9 +97,37 @@ fn member(page: &mut Page, page_data: &PageData<'_>) {
     let help = "Elections that this member has taken part in since it started.";
     page.counter("ios_elections_total", help, page_data.counters.get("promised"));
     let help = "Those of them that began because the leader was missed: no transfers, no orderly stops.";
-    page.counter("ios_unplanned_elections_total", help, page_data.host_info.elections.total);
+    page.counter("ios_unplanned_elections_total", help, page_data.unplanned_elections);
     let connected = status.reachable.iter().filter(|peer| **peer != status.node).count();
     page.gauge("ios_peers_connected", "Other members that this one is connected to.", connected);
+}
+
+/// The member's own conditions, and the values that alerts compare between members.
+fn problems(page: &mut Page, page_data: &PageData<'_>) {
+    let report = &page_data.report;
+    page.family("ios_condition", "gauge", "1 while the member is in the condition with this name, else 0.");
+    for condition in conditions::ALL {
+        page.labelled("ios_condition", "name", condition.name, u8::from(condition.describe(report).is_some()));
+    }
+    page.family("ios_cluster_info", "gauge", "The id of the member's cluster, as a label.");
+    let cluster = report.status.cluster.map_or("none".to_owned(), |cluster| cluster.to_string());
+    page.labelled("ios_cluster_info", "cluster_id", cluster, 1);
+    let addresses = format!("{:?}{:?}", report.host.peer_addresses, report.client_addresses);
+    let help = "A checksum of the addresses of all members, as this member knows them.";
+    page.gauge("ios_addresses_checksum", help, crc32fast::hash(addresses.as_bytes()));
+    let help = "Comparisons in which another member's state differed from this member's.";
+    page.counter("ios_state_mismatches_total", help, page_data.counters.get("state_differs"));
+}
+
+fn store(page: &mut Page, page_data: &PageData<'_>) {
+    let usage = &page_data.report.usage;
+    page.gauge("ios_state_bytes", "Memory of all keys, values and leases.", usage.state.used);
+    let help = "The quota max_state_bytes, above which this member refuses growth; 0 if there is none.";
+    page.gauge("ios_state_quota_bytes", help, usage.state.limit);
+    page.gauge("ios_keys", "Keys in the store.", usage.keys);
+    page.gauge("ios_leases", "Leases in the store.", usage.leases);
+    page.gauge("ios_history_bytes", "Memory of earlier versions of keys.", usage.history.used);
+    page.gauge("ios_history_limit_bytes", "The size at which the oldest versions are compacted.", usage.history.limit);
 }
 
 fn log(page: &mut Page, page_data: &PageData<'_>) {
@@ -133,11 +163,13 @@ fn requests(page: &mut Page, page_data: &PageData<'_>) {
 }
 
 fn connections(page: &mut Page, page_data: &PageData<'_>, traffic: Traffic<'_>) {
-    page.gauge("ios_client_connections", "Connections to the client port.", page_data.clients);
-    let help = "Connections to the client port that were refused because there were too many.";
-    page.counter("ios_client_connections_refused_total", help, page_data.clients_refused);
+    page.gauge("ios_client_connections", "Connections to the client port.", page_data.report.host.clients.used);
+    let help = "Connections of clients that were refused because there were too many.";
+    page.counter("ios_client_connections_refused_total", help, page_data.refusals.connections);
     let help = "Memory held for clients: incomplete requests, and answers that were not sent yet.";
     page.gauge("ios_client_buffer_bytes", help, page_data.clients_held);
+    let help = "Connections that were closed because the memory for clients was used up.";
+    page.counter("ios_client_connections_out_of_memory_total", help, page_data.refusals.out_of_memory);
     page.gauge("ios_http_connections", "Connections to the HTTP port.", traffic.connections);
     let help = "Silent connections to the HTTP port that were closed because there were too many.";
     page.counter("ios_http_connections_evicted_total", help, traffic.evicted);
@@ -165,12 +197,12 @@ fn disk(page: &mut Page, page_data: &PageData<'_>) {
     let buckets = sync_times.buckets().map(|(bound_us, count)| (Span::micros(bound_us), count));
     page.histogram(name, "", buckets, (sync_times.count(), sync_times.sum_us() as f64 / 1e6));
     page.gauge("ios_disk_operations_pending", "Disk operations under way.", page_data.disk_outstanding);
-    let space = page_data.host_info.disk();
+    let space = page_data.report.host.disk;
     let help =
         "1 if the data directory accepts writes; 0 if its disk is full, read-only or hangs, or the directory is gone.";
-    page.gauge("ios_disk_writable", help, u8::from(page_data.storage == Storage::Writable));
+    page.gauge("ios_disk_writable", help, u8::from(page_data.report.host.storage == Storage::Writable));
     let help = "1 if the data directory was deleted, replaced or unmounted. The member's data is then in memory only.";
-    page.gauge("ios_data_directory_gone", help, u8::from(matches!(page_data.storage, Storage::Gone(_))));
+    page.gauge("ios_data_directory_gone", help, u8::from(matches!(page_data.report.host.storage, Storage::Gone(_))));
     let free = space.limit.saturating_sub(space.used);
     page.gauge("ios_disk_free_bytes", "Free space of the file system that holds the data directory.", free);
     page.gauge("ios_disk_size_bytes", "Size of the file system that holds the data directory.", space.limit);
@@ -180,7 +212,7 @@ fn disk(page: &mut Page, page_data: &PageData<'_>) {
 fn machine(page: &mut Page, page_data: &PageData<'_>) {
     page.gauge("ios_time_seconds", "The time of day at this member, since 1970.", unix_ns() as f64 / 1e9);
     let process = process();
-    let started = page_data.host_info.started_unix_ns as f64 / 1e9;
+    let started = page_data.started_unix_ns as f64 / 1e9;
     page.gauge("process_start_time_seconds", "When the process started, since 1970.", started);
     page.counter("process_cpu_seconds_total", "Processor time used by the process.", seconds(process.processor_time));
     page.gauge("process_resident_memory_bytes", "Memory that the process has in use.", process.resident_bytes);

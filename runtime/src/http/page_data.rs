@@ -1,16 +1,22 @@
 //! The data that pages are rendered from: the state of the node and the counters of the event loop.
 
-use crate::{disk::SyncTimes, etcd::tls::TlsStatus, host_info::HostInfo, notes::Counters};
+use crate::{
+    conditions::{self, Condition},
+    disk::SyncTimes,
+    etcd::tls::TlsStatus,
+    notes::Counters,
+};
 use ios_core::{
     histogram::Latencies,
-    message::{Report, Status, Storage},
+    message::{AlarmKind, Refusals, Report, Status},
 };
 use std::collections::BTreeMap;
 
 /// All roles: the name in [`Status::role`], and the name in metrics.
-pub(super) const ROLES: [(&str, &str); 8] = [
+pub(super) const ROLES: [(&str, &str); 9] = [
     ("opening", "opening"),
     ("founding", "founding"),
+    ("learner", "learner"),
     ("follower", "follower"),
     ("pre-candidate", "pre_candidate"),
     ("candidate", "candidate"),
@@ -19,29 +25,23 @@ pub(super) const ROLES: [(&str, &str); 8] = [
     ("stopping", "stopping"),
 ];
 
-/// A ready member lags by at most this many entries: the widest window, and the limit of the alert `IosMemberBehind`.
-const LAG_MAX: u64 = 4096;
-
 /// The state of a member at one moment.
 pub(crate) struct PageData<'a> {
     pub(crate) report: Report,
     pub(crate) counters: &'a Counters,
     pub(crate) latencies: &'a Latencies,
-    pub(crate) host_info: &'a HostInfo,
-    pub(crate) clients: usize,
-    /// Client connections refused because the limit was reached.
-    pub(crate) clients_refused: u64,
-    /// Bytes held for clients.
-    pub(crate) clients_held: usize,
+    /// When the node was started, in nanoseconds since 1970.
+    pub(crate) started_unix_ns: u64,
+    pub(crate) unplanned_elections: u64,
+    /// The refusals since the start.
+    pub(crate) refusals: Refusals,
+    /// Bytes held for clients of the native protocol.
+    pub(crate) clients_held: u64,
     /// Messages to peers dropped because a queue was full.
     pub(crate) dropped: u64,
     pub(crate) sync_times: &'a SyncTimes,
     /// Disk operations under way.
     pub(crate) disk_outstanding: usize,
-    /// Whether the data directory accepts writes.
-    pub(crate) storage: Storage,
-    /// Committed entries that are not executed yet; `None` during a repair ([`ios_core::Node::lag`]).
-    pub(crate) lag: Option<u64>,
 }
 
 /// Counters of the port for HTTP and clients of etcd.
@@ -70,7 +70,7 @@ impl PageData<'_> {
     }
 
     /// The conditions under which the member can serve clients, and counts in a quorum.
-    pub(super) fn checks(&self) -> [Check; 5] {
+    pub(super) fn checks(&self) -> [Check; 6] {
         let Status { role, leader, node, reachable, .. } = &self.report.status;
         // A learner has no vote. If it were ready, a rolling restart would stop another member, and lose the quorum.
         let runs = !matches!(role.as_str(), "opening" | "founding" | "learner" | "stopping");
@@ -79,20 +79,41 @@ impl PageData<'_> {
         let check = |name, holds: bool, why: String| Check { name, failed: (!holds).then_some(why) };
         let silent =
             leader.map_or("there is no leader to hear from".to_owned(), |leader| format!("no link to {leader}"));
-        let behind = match self.lag {
-            Some(lag) => format!("the node is {lag} entries behind"),
-            None => "the node waits for a snapshot, or repairs its log".to_owned(),
-        };
+        let disk = [
+            conditions::DATA_DIRECTORY_GONE,
+            conditions::DISK_FULL,
+            conditions::DISK_READ_ONLY,
+            conditions::DISK_PERMISSION_DENIED,
+            conditions::DISK_STALLED,
+            conditions::OUT_OF_RESOURCES,
+        ];
         [
             check("running", runs && !recovers, format!("the node is {role}")),
             check("leader-known", leader.is_some(), format!("no leader is known; the node is {role}")),
             check("leader-heard", hears && leader.is_some(), silent),
-            check("caught-up", self.lag.is_some_and(|lag| lag <= LAG_MAX), behind),
-            check(
-                "writable",
-                self.storage == Storage::Writable,
-                "the disk takes no writes; see `ios doctor`".to_owned(),
-            ),
+            self.none_of("caught-up", &[conditions::REPAIRING, conditions::BEHIND]),
+            self.none_of("writable", &disk),
+            self.none_of("committing", &[conditions::COMMITS_STALLED]),
         ]
+    }
+
+    /// Further checks for `/health`. They leave the member ready, because they fail at all members at once, and clients
+    /// must still get through: to read, to delete keys, or to clear an alarm.
+    pub(super) fn health_checks(&self) -> [Check; 4] {
+        let alarm = |kind| {
+            let is_raised = self.report.usage.alarms.iter().any(|alarm| alarm.kind == kind);
+            let is_full = kind == AlarmKind::NoSpace && conditions::QUOTA_EXCEEDED.describe(&self.report).is_some();
+            (is_raised || is_full).then(|| format!("ALARM {kind}"))
+        };
+        [
+            Check { name: "NOSPACE", failed: alarm(AlarmKind::NoSpace) },
+            Check { name: "CORRUPT", failed: alarm(AlarmKind::Corrupt) },
+            self.none_of("log-space", &[conditions::LOG_FULL]),
+            self.none_of("certificate", &[conditions::CERTIFICATE_INVALID]),
+        ]
+    }
+
+    fn none_of(&self, name: &'static str, conditions: &[Condition]) -> Check {
+        Check { name, failed: conditions.iter().find_map(|condition| condition.describe(&self.report)) }
     }
 }

@@ -97,9 +97,9 @@ fn version(version: Version) -> Response {
 
 /// The format of etcd, where `health` is a string, not a boolean.
 fn health(uri: &Uri, page_data: &PageData<'_>) -> Response {
-    let failed = probes::included(uri, page_data).into_iter().find_map(|check| check.failed);
+    let further = page_data.health_checks().into_iter().filter(|check| !probes::is_excluded(uri, check.name));
+    let failed = probes::included(uri, page_data).into_iter().chain(further).find_map(|check| check.failed);
     let (status, health) = if failed.is_none() { (200, "true") } else { (503, "false") };
-    // The reason is one of our own messages, so nothing in it needs escaping.
-    let body = format!("{{\"health\":\"{health}\",\"reason\":\"{}\"}}", failed.unwrap_or_default());
+    let body = serde_json::json!({"health": health, "reason": failed.unwrap_or_default()}).to_string();
     Response::text(status, body).typed("application/json")
 }

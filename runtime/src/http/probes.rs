@@ -32,7 +32,7 @@ fn values<'a>(uri: &'a Uri, name: &'a str) -> impl Iterator<Item = &'a str> {
 
 /// Whether the query excludes a check. `/health` of etcd names alarms in capitals, and has `serializable=true` for a
 /// check that needs no quorum.
-fn is_excluded(uri: &Uri, name: &str) -> bool {
+pub(super) fn is_excluded(uri: &Uri, name: &str) -> bool {
     let is_local = uri.path() == "/health" && values(uri, "serializable").any(|value| value == "true");
     values(uri, "exclude").any(|value| value.eq_ignore_ascii_case(name))
         || (is_local && [LINEARIZABLE_READ, NON_LEARNER].contains(&name))

@@ -35,6 +35,7 @@ use bytes::Bytes;
 use ios_core::{
     ids::ConnectionId,
     interface::Input,
+    message::Filled,
     time::{Span, Time},
     wire::Encoded,
 };
@@ -163,9 +164,14 @@ impl Clients {
         self.refused
     }
 
+    /// Connections closed so far because the memory for all was used up.
+    pub(crate) fn closed_for_memory(&self) -> u64 {
+        self.memory_budget.exceeded()
+    }
+
     /// Bytes held for all connections.
-    pub(crate) fn held(&self) -> usize {
-        self.memory_budget.all()
+    pub(crate) fn memory(&self) -> Filled {
+        Filled { used: self.memory_budget.all() as u64, limit: self.limits.memory as u64 }
     }
 
     /// Whether any answer waits to be sent.

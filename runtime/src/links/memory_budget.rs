@@ -10,6 +10,8 @@ pub(super) struct MemoryBudget {
     ceiling: usize,
     all: usize,
     unidentified: usize,
+    /// How often a connection exceeded the budget for all.
+    exceeded: u64,
 }
 
 /// The bytes held for one connection.
@@ -29,7 +31,7 @@ impl Held {
 impl MemoryBudget {
     /// A budget of `ceiling` bytes.
     pub(super) fn new(ceiling: usize) -> Self {
-        Self { ceiling, all: 0, unidentified: 0 }
+        Self { ceiling, all: 0, unidentified: 0, exceeded: 0 }
     }
 
     /// Records the bytes that one connection holds now. The error says why to close it: it grew while the budget is
@@ -40,7 +42,10 @@ impl MemoryBudget {
         self.unidentified = self.unidentified - held.unidentified_bytes() + now.unidentified_bytes();
         *held = now;
         match grew {
-            true if self.all > self.ceiling => Err("all clients together hold too much memory"),
+            true if self.all > self.ceiling => {
+                self.exceeded += 1;
+                Err("all clients together hold too much memory")
+            }
             true if now.unidentified && self.unidentified > self.ceiling / UNIDENTIFIED_PART => {
                 Err("connections without a complete request hold too much memory together")
             }
@@ -51,6 +56,11 @@ impl MemoryBudget {
     /// Gives back the bytes of a closed connection.
     pub(super) fn release(&mut self, mut held: Held) {
         self.update(&mut held, Held::default()).expect("nothing has grown");
+    }
+
+    /// Connections that had to be closed because all together held too much.
+    pub(super) fn exceeded(&self) -> u64 {
+        self.exceeded
     }
 
     /// Bytes held for all connections.

@@ -31,14 +31,14 @@ use std::{
 
 /// How often the files are read. A change counts when two reads agree, so that files which are being written do not.
 const READ_EVERY: Duration = Duration::from_secs(1);
-/// The log warns this many seconds before the certificate expires, or in the last fifth of a shorter lifetime.
-const WARN_BEFORE: u64 = 14 * 24 * 3600;
 
 /// The state of a member's certificates.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct TlsStatus {
     /// When the certificate in use expires, or an intermediate one before it, in seconds since 1970.
     pub expires: u64,
+    /// When that certificate became valid.
+    pub valid_from: u64,
     /// Why the files on the disk are not in use, while they are not.
     pub reload_error: Option<String>,
     /// Reads that have found such files. It grows with every read until they are corrected.
@@ -74,7 +74,6 @@ impl Certificates {
             let mut clock = Clock::default();
             while ended.recv_timeout(READ_EVERY) == Err(RecvTimeoutError::Timeout) {
                 reloader.refresh(clock.now(), unix());
-                reloader.warn_of_expiry(clock.now(), unix());
             }
         };
         let started = thread::Builder::new().name("certificates".to_owned()).spawn(watch);
@@ -118,7 +117,6 @@ pub(super) struct Reloader {
     last_read: Option<Result<Contents, BadFile>>,
     shared: Arc<Mutex<Shared>>,
     failure_log: LogLimiter,
-    expiry_log: LogLimiter,
 }
 
 impl Reloader {
@@ -128,10 +126,11 @@ impl Reloader {
         let loaded = files.load(&in_use)?;
         let host = address.and_then(|address| address.rsplit_once(':')).map(|(host, _)| host.trim_matches(['[', ']']));
         let host = host.and_then(|host| ServerName::try_from(host.to_owned()).ok());
-        let status = TlsStatus { expires: loaded.first_to_expire().not_after, reload_error: None, reload_failures: 0 };
+        let Certificate { not_before: valid_from, not_after: expires, .. } = *loaded.first_to_expire();
+        let status = TlsStatus { expires, valid_from, reload_error: None, reload_failures: 0 };
         let shared = Arc::new(Mutex::new(Shared { config: loaded.config.clone(), status }));
-        let (failure_log, expiry_log) = Default::default();
-        let reloader = Self { files, host, in_use, loaded, last_read: None, shared, failure_log, expiry_log };
+        let failure_log = LogLimiter::default();
+        let reloader = Self { files, host, in_use, loaded, last_read: None, shared, failure_log };
         reloader.warn_of_defects(unix);
         Ok(reloader)
     }
@@ -179,8 +178,9 @@ impl Reloader {
         }
         let mut shared = lock(&self.shared);
         (shared.config, shared.status.expires) = (new.config.clone(), expires);
+        shared.status.valid_from = new.first_to_expire().not_before;
         drop(shared);
-        (self.in_use, self.loaded, self.expiry_log) = (contents, new, LogLimiter::default());
+        (self.in_use, self.loaded) = (contents, new);
         self.warn_of_defects(unix);
         Ok(())
     }
@@ -234,16 +234,6 @@ impl Reloader {
     fn warn_of_defects(&self, unix: u64) {
         for why in self.defects(&self.loaded, unix).into_values() {
             tracing::warn!(%why, "clients may fail with the certificates in use");
-        }
-    }
-
-    fn warn_of_expiry(&mut self, now: Time, unix: u64) {
-        let Certificate { not_before, not_after, .. } = *self.loaded.first_to_expire();
-        let ahead = WARN_BEFORE.min(not_after.saturating_sub(not_before) / 5);
-        if unix + ahead > not_after && self.expiry_log.record(now).is_some() {
-            let (certificate, end) = (self.files.certificate.display(), date(not_after));
-            let state = if unix > not_after { "has expired" } else { "expires soon" };
-            tracing::warn!(%certificate, %end, "the certificate in use {state}; replace it, no restart is needed");
         }
     }
 

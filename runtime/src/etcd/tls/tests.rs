@@ -115,7 +115,8 @@ fn renewed_files_are_used_when_they_have_stopped_changing() {
     reloader.refresh(Time::ZERO, NOW);
     assert_eq!(reloader.status(), before);
     reloader.refresh(Time::ZERO, NOW);
-    assert_eq!(reloader.status(), TlsStatus { expires: LATER, reload_error: None, reload_failures: 0 });
+    let TlsStatus { expires, reload_error, reload_failures, .. } = reloader.status();
+    assert_eq!((expires, reload_error, reload_failures), (LATER, None, 0));
 }
 
 #[test]

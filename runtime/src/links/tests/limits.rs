@@ -116,7 +116,7 @@ fn unidentified_connections_take_no_memory_from_clients() {
             let _ = unidentified.write_all(piece);
         }
         side.turn();
-        most = most.max(side.clients.held());
+        most = most.max(side.clients.memory().used);
     }
     let closed = unidentified.iter_mut().map(is_closed).filter(|closed| *closed).count();
     assert!((1 << 19..3 << 19).contains(&most), "a sixteenth, give or take what one turn brings: {most}");

@@ -203,10 +203,10 @@ fn a_client_that_does_not_read_gets_backpressure_and_is_then_closed() {
     assert_eq!(side.inputs, [flow(connection, true), hello]);
     side.inputs.clear();
 
-    let before = side.clients.held();
+    let before = side.clients.memory().used;
     (0..40).for_each(|_| side.reply(connection, 1 << 20));
     assert_eq!(side.inputs, [Input::Gone { connection }], "the core is told once");
-    assert!(side.clients.held() < before + (9 << 20), "and its memory is free");
+    assert!(side.clients.memory().used < before + (9 << 20), "and its memory is free");
 }
 
 #[test]

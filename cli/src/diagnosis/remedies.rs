@@ -1,0 +1,177 @@
+//! The next step for each of the [conditions](runtime::conditions) that a member sees by itself.
+
+use super::{
+    Subject,
+    advice::{Advice, replace, replace_in_words, restart, running},
+};
+use crate::{members::leader_of, shell_commands::quoted};
+use ios_core::message::{Report, Storage};
+
+const CONTINUES: &str = "the member continues by itself";
+
+// ---- The disk.
+
+pub(super) fn data_directory_gone(subject: &Subject<'_>) -> Advice {
+    let put_back = format!("if {} was moved or unmounted, put it back, and {CONTINUES}", subject.data());
+    if !others_go_on(subject) {
+        let save = format!("ios ls --read stale --endpoints {} -o json", quoted(&subject.member.endpoint));
+        let text = format!("do not stop it: its memory may hold the last copy; {put_back}. Else save the data first");
+        return format!("{text}: `{save}`").into();
+    }
+    let mut next = replace(subject.member, subject.all);
+    next.text = format!("{put_back}; {}", next.text);
+    next.commands.splice(0..0, subject.member.start.as_ref().map(|start| start.launch.stop.clone()));
+    next
+}
+
+/// Whether another member leads and can write. It would not lead without a quorum that stores its writes.
+fn others_go_on(subject: &Subject<'_>) -> bool {
+    let leader = subject.status.cluster.and_then(|cluster| leader_of(subject.all, cluster));
+    let report: Option<&Report> = leader.and_then(|leader| leader.answer.as_ref().ok());
+    report.is_some_and(|report| report.host.storage == Storage::Writable)
+}
+
+pub(super) fn disk_full(subject: &Subject<'_>) -> Advice {
+    format!("delete other files on the disk of {}: {CONTINUES}", subject.data()).into()
+}
+
+pub(super) fn disk_read_only(subject: &Subject<'_>) -> Advice {
+    let data = subject.data();
+    format!("find the reason in the system's log (`dmesg`), then mount the disk of {data} writable: {CONTINUES}").into()
+}
+
+pub(super) fn disk_permission_denied(subject: &Subject<'_>) -> Advice {
+    let chown = format!("give {} and all in it to the user of the member (`chown -R`)", subject.data());
+    format!("{chown}, and let that user write there (`chmod -R u+rwX`): {CONTINUES}").into()
+}
+
+pub(super) fn disk_stalled(subject: &Subject<'_>) -> Advice {
+    format!("stop no other member now; check the disk or the file server of {}: {CONTINUES}", subject.data()).into()
+}
+
+pub(super) fn out_of_resources(_: &Subject<'_>) -> Advice {
+    format!("stop other processes there, or raise the limits of this one: {CONTINUES}").into()
+}
+
+pub(super) fn not_durable(subject: &Subject<'_>) -> Advice {
+    let first = format!(
+        "if [unsafe] in {} has `forget`, leave it running and set up a new cluster; otherwise remove `persistence` \
+         from [unsafe]",
+        subject.file()
+    );
+    restart(subject.member).after(&first)
+}
+
+pub(super) fn disk_slow(_: &Subject<'_>) -> Advice {
+    "give the data directory a disk of its own, or a faster one".into()
+}
+
+pub(super) fn disk_nearly_full(subject: &Subject<'_>) -> Advice {
+    format!("delete other files on the disk of {}: when it is full, the member accepts no writes", subject.data())
+        .into()
+}
+
+// ---- Consensus.
+
+pub(super) fn bootstrapping(_: &Subject<'_>) -> Advice {
+    "start the missing members; if they run, check their `peer` addresses and the network".into()
+}
+
+pub(super) fn learner(subject: &Subject<'_>) -> Advice {
+    let (id, running) = (subject.status.node.0, running(subject.member, subject.all));
+    if !subject.status.members.contains(&subject.status.node) {
+        let add = format!("ios member add {id} --endpoints {running}");
+        return format!("a removed one stops by itself; to add a new one: `{add}`").into();
+    }
+    format!(
+        "with `--replace` or `replace = \"auto\"` it takes the vote of the lost disk by itself, and its log says when; \
+         to give it the vote now: `ios member replace {id} --endpoints {running}`"
+    )
+    .into()
+}
+
+pub(super) fn no_leader(subject: &Subject<'_>) -> Advice {
+    if subject.missing().is_empty() {
+        return "an election is under way: run this command again in a few seconds".into();
+    }
+    "start the stopped members, because a leader needs a quorum; if they run, check the network between them".into()
+}
+
+pub(super) fn repairing(subject: &Subject<'_>) -> Advice {
+    format!(
+        "wait until the repair is complete; if it happens again, stop the member and move its directory to another \
+         disk; {}",
+        replace_in_words(subject.member, subject.all)
+    )
+    .into()
+}
+
+pub(super) fn commits_stalled(_: &Subject<'_>) -> Advice {
+    "too few members store its writes: solve the problems of the others first".into()
+}
+
+pub(super) fn many_elections(_: &Subject<'_>) -> Advice {
+    "look for a leader that crashed, or a disk, network or processor that stalls, or raise `election_timeout`".into()
+}
+
+pub(super) fn address_changed(subject: &Subject<'_>) -> Advice {
+    // The condition holds only if the report has both addresses.
+    let node = subject.status.node;
+    let (own, recorded) = (&subject.report.launches[&node].client, &subject.report.client_addresses[&node]);
+    format!(
+        "if it has moved, tell the cluster: `ios member move {} --client {own}`, with --peer if that has changed too; \
+         otherwise write {recorded} into {}, and restart it",
+        node.0,
+        subject.file()
+    )
+    .into()
+}
+
+// ---- Limits.
+
+pub(super) fn long_log(subject: &Subject<'_>) -> Advice {
+    let file = subject.file();
+    format!("raise `length`, `length_bytes` or `snapshot_block` in {file} and restart it, or use a faster disk").into()
+}
+
+pub(super) fn quota(subject: &Subject<'_>) -> Advice {
+    let file = subject.file();
+    format!("delete keys (`ios delete --prefix PREFIX`), or raise `max_state_bytes` in {file} and restart it").into()
+}
+
+pub(super) fn alarm(_: &Subject<'_>) -> Advice {
+    "when its reason is gone, run `etcdctl alarm disarm` with the `etcd` address of any member".into()
+}
+
+pub(super) fn overloaded(_: &Subject<'_>) -> Advice {
+    "reduce the load, or look for \"slow requests\" in its log: these lines name the cause".into()
+}
+
+pub(super) fn connections(subject: &Subject<'_>) -> Advice {
+    let file = subject.file();
+    format!("let programs share connections; for clients of Ios, you can also raise `clients_max` in {file}").into()
+}
+
+pub(super) fn client_memory(subject: &Subject<'_>) -> Advice {
+    let raise = format!("for clients of Ios, you can also raise `clients_memory` in {}", subject.file());
+    format!("find the clients that do not read their answers (`ss -tn` there shows a long Send-Q); {raise}").into()
+}
+
+pub(super) fn memory_nearly_full(_: &Subject<'_>) -> Advice {
+    "stop other processes there, or add memory: when memory runs out, the system kills the member".into()
+}
+
+pub(super) fn file_limit_low(subject: &Subject<'_>) -> Advice {
+    format!(
+        "raise the hard limit to {} (`ulimit -Hn`, or LimitNOFILE of systemd), or lower `clients_max` in {}; then \
+         restart it",
+        subject.report.host.files.used,
+        subject.file()
+    )
+    .into()
+}
+
+pub(super) fn certificate(subject: &Subject<'_>) -> Advice {
+    let files = format!("the files that `etcd_certificate` and `etcd_key` name in {}", subject.file());
+    format!("write a valid certificate and its key into {files}: the member reads them within seconds").into()
+}

@@ -1,0 +1,331 @@
+//! Provokes each state of the table in `docs/runbook.md`, and sees its metric, log line, finding and alert.
+
+mod alerts;
+
+use crate::{
+    fixture::{Cluster, assert_success, connect, eventually},
+    http::{ask, get},
+    inspect::find,
+};
+use alerts::{alert_of, assert_alert, constant_series, read};
+use rustix::{io::Errno, process::Signal};
+use serde_json::{Value, json};
+use std::{
+    fs,
+    io::Write,
+    process::Command,
+    time::{Duration, Instant, SystemTime},
+};
+
+/// Small files, because a faulty disk is slow to create them.
+const SMALL_JOURNAL: &str = "[journal]\nsegment_bytes = 2097152\nsegment_records = 1024\n";
+
+/// The text that the runbook promises in the log and in the finding. Warnings have none.
+fn promised_text(name: &str) -> String {
+    let runbook = read("docs/runbook.md");
+    let row = runbook.lines().find(|line| line.starts_with(&format!("| [{name}]("))).expect(name);
+    assert!(row.ends_with(&format!("`{}` |", alert_of(name))), "{row}");
+    let text = row.split(" | ").nth(3).and_then(|cell| cell.split('"').nth(1));
+    assert!(text.is_none() || row.contains(&format!("`{}`", metric_of(name))) || name == "member-down", "{row}");
+    text.unwrap_or_default().to_owned()
+}
+
+fn metric_of(name: &str) -> String {
+    format!("ios_condition{{name=\"{name}\"}}")
+}
+
+fn metrics(cluster: &Cluster, id: u8) -> String {
+    connect(cluster.http_address(id));
+    get(cluster.http_address(id), "/metrics").1
+}
+
+fn await_metric(cluster: &Cluster, id: u8, name: &str, value: u8) -> String {
+    let mut page = String::new();
+    eventually(&format!("{name} is {value}"), || {
+        page = metrics(cluster, id);
+        page.contains(&format!("{} {value}\n", metric_of(name)))
+    });
+    page
+}
+
+/// Waits for metric, alert and log line.
+fn assert_monitored(cluster: &Cluster, id: u8, name: &str) {
+    let page = await_metric(cluster, id, name, 1);
+    let text = promised_text(name);
+    let is_it = |line: &str| line.contains(&format!("\"condition\":\"{name}\"")) && line.contains(&text);
+    eventually(&format!("{name} is logged"), || cluster.log(id).lines().any(is_it));
+    assert_alert(&alert_of(name), &constant_series(id, &page), true);
+}
+
+fn assert_finding(cluster: &Cluster, id: u8, name: &str) {
+    let text = promised_text(name);
+    eventually(&format!("doctor finds {name}"), || {
+        let output = cluster.command(&["doctor", "-o", "json", "--timeout", "1s"]).output().unwrap();
+        let findings: Vec<Value> = serde_json::from_slice(&output.stdout).unwrap();
+        println!("{findings:?}");
+        let is_it = |it: &Value| it["name"] == name && it["node"] == id && it["what"].as_str().unwrap().contains(&text);
+        !output.status.success() && findings.iter().any(is_it)
+    });
+}
+
+fn assert_visible(cluster: &Cluster, id: u8, name: &str) {
+    assert_monitored(cluster, id, name);
+    assert_finding(cluster, id, name);
+}
+
+/// The status codes of `/readyz` and `/health`, and whether `ios health` succeeds.
+fn health(cluster: &Cluster, id: u8) -> (u16, u16, bool) {
+    let status = |path| get(cluster.http_address(id), path).0;
+    let output = cluster.command(&["health", "--timeout", "2s"]).output().unwrap();
+    (status("/readyz"), status("/health"), output.status.success())
+}
+
+fn assert_not_ready(cluster: &Cluster, id: u8, name: &str) {
+    assert_visible(cluster, id, name);
+    assert_eq!(health(cluster, id), (503, 503, false));
+}
+
+/// Waits until a condition has ended, and the log says so.
+fn assert_ends(cluster: &Cluster, id: u8, name: &str) {
+    assert_alert(&alert_of(name), &constant_series(id, &await_metric(cluster, id, name, 0)), false);
+    let is_end = |line: &str| line.contains(&format!("\"condition\":\"{name}\"")) && line.contains("has ended");
+    eventually(&format!("the end of {name} is logged"), || cluster.log(id).lines().any(is_end));
+}
+
+fn start_on_faulty_disk(cluster: &mut Cluster, id: u8) {
+    let root = cluster.root.path().display();
+    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/program/conditions/faulty_disk.c");
+    let library = format!("{root}/faulty_disk{id}.so");
+    assert_success(&Command::new("cc").args(["-shared", "-fPIC", "-o", &library, source, "-ldl"]).output().unwrap());
+    cluster.start_member_after(id, &format!("export LD_PRELOAD={library} FAULTY_DISK={root}/fault"));
+}
+
+fn on_faulty_disks(members: u8, settings: &str) -> Cluster {
+    let mut cluster = Cluster::prepare(members, &format!("{settings}{SMALL_JOURNAL}"));
+    (0..members).for_each(|id| start_on_faulty_disk(&mut cluster, id));
+    cluster.ios(&["put", "first", "1"]);
+    cluster
+}
+
+/// Sets the fault of all disks, in the format that `faulty_disk.c` describes.
+fn set_fault(cluster: &Cluster, fault: &str) {
+    fs::write(cluster.root.path().join("fault"), fault).unwrap();
+}
+
+fn try_put(cluster: &Cluster, key: &str, value: &str) -> bool {
+    cluster.command(&["put", key, value, "--timeout", "300ms"]).output().unwrap().status.success()
+}
+
+fn etcd(cluster: &Cluster, id: u8, path: &str, request: &Value) -> Value {
+    let line = format!("POST /v3/{path}");
+    serde_json::from_slice(&ask(cluster.http_address(id), &line, "", request.to_string().as_bytes()).2).unwrap()
+}
+
+#[test]
+fn a_disk_that_refuses_writes() {
+    let cluster = on_faulty_disks(1, "");
+    for (name, error) in [
+        ("disk-full", Errno::NOSPC),
+        ("disk-read-only", Errno::ROFS),
+        ("disk-permission-denied", Errno::ACCESS),
+        ("out-of-resources", Errno::NOMEM),
+    ] {
+        set_fault(&cluster, &format!("/n0 {} 0", error.raw_os_error()));
+        assert!(!try_put(&cluster, "a", "1"));
+        assert_not_ready(&cluster, 0, name);
+        set_fault(&cluster, "");
+        assert_ends(&cluster, 0, name);
+    }
+    fs::remove_dir_all(cluster.data(0)).unwrap();
+    assert_not_ready(&cluster, 0, "data-directory-gone");
+}
+
+#[test]
+fn a_leader_whose_disk_hangs_hands_over_and_serves_its_clients_through_the_others() {
+    let cluster = on_faulty_disks(3, "");
+    let id = cluster.leader();
+    // Only writes of the log hang, so the probe of the directory cannot tell.
+    set_fault(&cluster, &format!("/n{id}/log 0 -1"));
+    let put = json!({"key": "YQ=="});
+    eventually("a write succeeds there", || etcd(&cluster, id, "kv/put", &put)["header"].is_object());
+    assert_not_ready(&cluster, id, "disk-stalled");
+    let errors = etcd(&cluster, id, "maintenance/status", &json!({}))["errors"].to_string();
+    assert!(errors.contains("cannot write to its disk"), "{errors}");
+    assert!(etcd(&cluster, id, "maintenance/alarm", &json!({}))["error"].is_string());
+    set_fault(&cluster, "");
+    assert_ends(&cluster, id, "disk-stalled");
+}
+
+#[test]
+fn an_idle_member_notices_after_ten_seconds_that_its_disk_hangs() {
+    let cluster = on_faulty_disks(1, "");
+    std::thread::sleep(Duration::from_millis(500));
+    set_fault(&cluster, "/n0 0 -1");
+    let begun = Instant::now();
+    await_metric(&cluster, 0, "disk-stalled", 1);
+    assert!(begun.elapsed() > Duration::from_secs(5));
+    assert_not_ready(&cluster, 0, "disk-stalled");
+}
+
+#[test]
+fn a_leader_whose_follower_stores_nothing() {
+    let cluster = on_faulty_disks(2, "");
+    let id = cluster.leader();
+    set_fault(&cluster, &format!("/n{}/log 0 -1", 1 - id));
+    assert!(!try_put(&cluster, "a", "1"));
+    assert_not_ready(&cluster, id, "commits-stalled");
+}
+
+#[test]
+fn a_cluster_that_lacks_members() {
+    let mut cluster = Cluster::prepare(2, "");
+    cluster.start_member(0);
+    assert_not_ready(&cluster, 0, "bootstrapping");
+    cluster.start_member(1);
+    assert_ends(&cluster, 0, "bootstrapping");
+    cluster.ios(&["put", "a", "a-value-to-be-found"]);
+    cluster.ios(&["put", "b", "last"]);
+    cluster.signal(1, Signal::TERM);
+    cluster.wait(1);
+    assert_not_ready(&cluster, 0, "no-leader");
+    assert_monitored(&cluster, 0, "peer-unreachable");
+    assert_finding(&cluster, 1, "member-down");
+
+    cluster.kill(0);
+    let (file, offset) = find(&cluster.data(1).join("log"), b"a-value-to-be-found");
+    let mut bytes = fs::read(&file).unwrap();
+    bytes[offset] ^= 1;
+    fs::write(&file, bytes).unwrap();
+    cluster.start_member(1);
+    assert_not_ready(&cluster, 1, "repairing");
+    cluster.start_member(0);
+    assert_ends(&cluster, 1, "repairing");
+}
+
+#[test]
+fn a_new_disk_without_a_vote() {
+    let mut cluster = Cluster::start(3, "");
+    cluster.ios(&["put", "a", "1"]);
+    cluster.kill(2);
+    fs::remove_dir_all(cluster.data(2)).unwrap();
+    cluster.start_new_disk(2, &[]);
+    assert_not_ready(&cluster, 2, "learner");
+    assert!(metrics(&cluster, 2).contains("ios_role{role=\"learner\"} 1"));
+}
+
+#[test]
+fn a_member_that_waits_for_a_snapshot() {
+    let mut cluster = on_faulty_disks(3, "[node]\nsnapshot_interval = 4\nlength = 40\n");
+    let id = (cluster.leader() + 1) % 3;
+    cluster.kill(id);
+    let value = "v".repeat(100_000);
+    (0..60).for_each(|_| drop(cluster.ios(&["put", "a", &value])));
+    set_fault(&cluster, &format!("/n{id}/snap 0 -1"));
+    start_on_faulty_disk(&mut cluster, id);
+    assert_not_ready(&cluster, id, "behind");
+    set_fault(&cluster, "");
+    assert_ends(&cluster, id, "behind");
+}
+
+#[test]
+fn a_log_that_fills_up_because_its_snapshot_does_not_end() {
+    let cluster = on_faulty_disks(1, "[node]\nlength = 20\n");
+    set_fault(&cluster, "/n0/snap 0 -1");
+    eventually("a write is refused", || !try_put(&cluster, "a", "1"));
+    assert_visible(&cluster, 0, "log-full");
+    assert_eq!(get(cluster.http_address(0), "/health").0, 503);
+    assert_visible(&cluster, 0, "overloaded");
+    set_fault(&cluster, "");
+    assert_ends(&cluster, 0, "log-full");
+}
+
+#[test]
+fn a_full_store_has_an_alarm_that_clears_itself() {
+    let cluster = Cluster::start(1, "[node]\nmax_state_bytes = 100_000\n");
+    let alarms = || etcd(&cluster, 0, "maintenance/alarm", &json!({}))["alarms"].clone();
+    cluster.ios(&["put", "a", &"v".repeat(85_000)]);
+    assert_visible(&cluster, 0, "quota-nearly-full");
+    assert_eq!((health(&cluster, 0), alarms()), ((200, 200, true), Value::Null));
+    cluster.ios(&["put", "b", &"v".repeat(85_000)]);
+    assert_visible(&cluster, 0, "quota-exceeded");
+    // Clients must still reach the member to delete keys.
+    assert_eq!(health(&cluster, 0), (200, 503, false));
+    assert_eq!(get(cluster.http_address(0), "/health?exclude=NOSPACE").0, 200);
+    assert_eq!(alarms(), json!([{"memberID": "1", "alarm": "NOSPACE"}]));
+    let page = metrics(&cluster, 0);
+    for sample in ["ios_state_quota_bytes 100000\n", "ios_state_bytes 170402\n", "ios_keys 2\n", "ios_leases 0\n"] {
+        assert!(page.contains(sample), "{sample}");
+    }
+    assert_success(&cluster.command(&["lock", "cleanup"]).args(["--", "true"]).output().unwrap());
+    cluster.ios(&["delete", "b"]);
+    assert_ends(&cluster, 0, "quota-exceeded");
+    assert_eq!(alarms(), Value::Null);
+}
+
+#[test]
+fn an_alarm_that_an_operator_raises_holds_at_all_members_and_after_a_restart() {
+    let mut cluster = Cluster::start(2, "");
+    cluster.ios(&["put", "a", "1"]);
+    let alarm = json!([{"memberID": "9", "alarm": "NOSPACE"}]);
+    let request = |action| json!({"action": action, "memberID": "9", "alarm": "NOSPACE"});
+    assert_eq!(etcd(&cluster, 0, "maintenance/alarm", &request("ACTIVATE"))["alarms"], alarm);
+    cluster.kill(1);
+    cluster.start_member(1);
+    assert_visible(&cluster, 1, "alarm");
+    assert_eq!(etcd(&cluster, 1, "maintenance/alarm", &json!({}))["alarms"], alarm);
+    let put = |id| etcd(&cluster, id, "kv/put", &json!({"key": "YQ=="}));
+    assert_eq!(put(1)["error"], "etcdserver: mvcc: database space exceeded");
+    assert_eq!(etcd(&cluster, 1, "maintenance/alarm", &request("DEACTIVATE"))["alarms"], alarm);
+    assert!(put(1)["header"].is_object());
+}
+
+#[test]
+fn clients_beyond_the_limits() {
+    let cluster = Cluster::start(1, "[node]\nclients_max = 10\nclients_memory = 4194304\n");
+    cluster.ios(&["put", "a", &"v".repeat(100_000)]);
+    let mut encoder = ios_core::wire::Encoder::default();
+    let mut frame = |request| encoder.encode(&request).unwrap().concat();
+    let hello = frame(ios_core::message::ClientRequest::Hello { tag: 0 });
+    let read = frame(ios_core::message::ClientRequest::Read { tag: 1, payload: vec![0; 1 << 20].into() });
+    let open = |bytes: &[u8]| {
+        let mut socket = connect(cluster.client_address(0));
+        // The member may close the connection meanwhile.
+        let _ = socket.write_all(&[&hello, bytes].concat());
+        socket
+    };
+    let incomplete: Vec<_> = (0..6).map(|_| open(&read[..read.len() - 1])).collect();
+    assert_visible(&cluster, 0, "client-memory");
+    drop(incomplete);
+    let mut idle: Vec<_> = (0..9).map(|_| open(b"")).collect();
+    assert_visible(&cluster, 0, "connections-nearly-full");
+    idle.extend([open(b""), open(b"")]);
+    assert_visible(&cluster, 0, "connections-refused");
+}
+
+#[test]
+fn a_member_at_another_address_than_the_cluster_knows() {
+    let mut cluster = Cluster::start(1, "");
+    cluster.leader();
+    cluster.ios(&["member", "move", "0", "--client", &format!("{}:7201", cluster.addresses[0])]);
+    cluster.kill(0);
+    cluster.start_member(0);
+    assert_visible(&cluster, 0, "address-changed");
+}
+
+#[test]
+fn a_certificate_that_expires() {
+    let mut cluster = Cluster::prepare(1, "");
+    let (root, host) = (cluster.root.path().to_owned(), cluster.addresses[0].to_string());
+    let mut parameters = rcgen::CertificateParams::new([host]).unwrap();
+    parameters.not_after = (SystemTime::now() + Duration::from_secs(15)).into();
+    let key = rcgen::KeyPair::generate().unwrap();
+    fs::write(root.join("own.crt"), parameters.self_signed(&key).unwrap().pem()).unwrap();
+    fs::write(root.join("own.key"), key.serialize_pem()).unwrap();
+    let files = format!("IOS_NODE_ETCD_CERTIFICATE={0}/own.crt IOS_NODE_ETCD_KEY={0}/own.key", root.display());
+    cluster.start_member_after(0, &format!("export {files}"));
+    assert_visible(&cluster, 0, "certificate-expiring");
+    fs::write(root.join("own.key"), "garbage").unwrap();
+    assert_visible(&cluster, 0, "certificate-rejected");
+    assert_visible(&cluster, 0, "certificate-invalid");
+    assert_eq!(health(&cluster, 0), (200, 503, false));
+}

@@ -1,0 +1,323 @@
+//! The conditions in which a member refuses requests or cannot serve, and those that lead there.
+//!
+//! Each is a function of the member's own [`Report`], and has one name everywhere: in the metric `ios_condition`, in
+//! the log ([`monitor`]), in the findings of `ios doctor`, in `deploy/alerts.yml` and in `docs/runbook.md`.
+
+mod monitor;
+
+pub(crate) use monitor::Monitor;
+
+use crate::disk::STALLED_AFTER;
+use ios_core::{
+    ids::NodeId,
+    message::{Certificate, Filled, Host, Report, Status, Storage},
+    time::Span,
+};
+
+/// Entries by which a member may lag: the widest window.
+pub const LAG_MAX: u64 = 4096;
+/// A warning begins above this part of a limit.
+const WARN_PERCENT: u64 = 80;
+/// A disk slows all clients down if one of a hundred syncs takes longer.
+const SYNC_P99_MAX: Span = Span::millis(25);
+/// Unplanned elections in ten minutes. A healthy cluster has one only after a failure.
+const ELECTIONS_MAX: u64 = 5;
+/// Bytes. A disk is nearly full if less than this and less than a tenth of it is free.
+const DISK_FREE_MIN: u64 = 10 << 30;
+/// Seconds before the end of a certificate at which the warning begins, or a fifth of its lifetime if that is less.
+const RENEW_WITHIN: u64 = 14 * 24 * 3600;
+
+/// A state of one member that an operator has to know of.
+#[derive(Debug)]
+pub struct Condition {
+    pub name: &'static str,
+    /// The member fails at a part of its job now. Otherwise this is a warning.
+    pub is_error: bool,
+    check: Check,
+}
+
+type Check = fn(&Report) -> Option<String>;
+
+impl Condition {
+    /// One sentence about the member, if it is in this condition.
+    pub fn describe(&self, report: &Report) -> Option<String> {
+        (self.check)(report)
+    }
+}
+
+const fn error(name: &'static str, check: Check) -> Condition {
+    Condition { name, is_error: true, check }
+}
+
+const fn warning(name: &'static str, check: Check) -> Condition {
+    Condition { name, is_error: false, check }
+}
+
+/// Declares the conditions, and the list of all.
+macro_rules! conditions {
+    ($($constant:ident = $condition:expr;)+) => {
+        $(pub const $constant: Condition = $condition;)+
+
+        pub const ALL: &[Condition] = &[$($constant,)+];
+    };
+}
+
+conditions! {
+    DATA_DIRECTORY_GONE = error("data-directory-gone", data_directory_gone);
+    DISK_FULL = error("disk-full", disk_full);
+    DISK_READ_ONLY = error("disk-read-only", disk_read_only);
+    DISK_PERMISSION_DENIED = error("disk-permission-denied", disk_permission_denied);
+    DISK_STALLED = error("disk-stalled", disk_stalled);
+    OUT_OF_RESOURCES = error("out-of-resources", out_of_resources);
+    BOOTSTRAPPING = error("bootstrapping", bootstrapping);
+    LEARNER = error("learner", learner);
+    NO_LEADER = error("no-leader", no_leader);
+    REPAIRING = error("repairing", repairing);
+    BEHIND = error("behind", behind);
+    PEER_UNREACHABLE = error("peer-unreachable", peer_unreachable);
+    COMMITS_STALLED = error("commits-stalled", commits_stalled);
+    LOG_FULL = error("log-full", log_full);
+    QUOTA_EXCEEDED = error("quota-exceeded", quota_exceeded);
+    ALARM = error("alarm", alarm);
+    CONNECTIONS_REFUSED = error("connections-refused", connections_refused);
+    CERTIFICATE_INVALID = error("certificate-invalid", certificate_invalid);
+    ADDRESS_CHANGED = error("address-changed", address_changed);
+    OVERLOADED = warning("overloaded", overloaded);
+    CLIENT_MEMORY = warning("client-memory", client_memory);
+    NOT_DURABLE = warning("not-durable", not_durable);
+    DISK_SLOW = warning("disk-slow", disk_slow);
+    DISK_NEARLY_FULL = warning("disk-nearly-full", disk_nearly_full);
+    MEMORY_NEARLY_FULL = warning("memory-nearly-full", memory_nearly_full);
+    FILE_LIMIT_LOW = warning("file-limit-low", file_limit_low);
+    CONNECTIONS_NEARLY_FULL = warning("connections-nearly-full", connections_nearly_full);
+    LOG_NEARLY_FULL = warning("log-nearly-full", log_nearly_full);
+    QUOTA_NEARLY_FULL = warning("quota-nearly-full", quota_nearly_full);
+    MANY_ELECTIONS = warning("many-elections", many_elections);
+    LISTENS_ON_LOOPBACK = warning("listens-on-loopback", listens_on_loopback);
+    CERTIFICATE_EXPIRING = warning("certificate-expiring", certificate_expiring);
+    CERTIFICATE_REJECTED = warning("certificate-rejected", certificate_rejected);
+}
+
+/// The members to which this one has no connection.
+pub fn unreachable_peers(status: &Status) -> Vec<NodeId> {
+    status.members.iter().filter(|peer| !status.reachable.contains(peer)).copied().collect()
+}
+
+/// Ids of members as a part of a sentence: `n1, n2`.
+pub fn names(nodes: &[NodeId]) -> String {
+    nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+}
+
+fn when(holds: bool, sentence: &str) -> Option<String> {
+    holds.then(|| sentence.to_owned())
+}
+
+// ---- The disk.
+
+fn data_directory_gone(report: &Report) -> Option<String> {
+    let Storage::Gone(what) = &report.host.storage else { return None };
+    Some(format!("its data directory is gone ({what}): it answers reads and stores nothing"))
+}
+
+fn disk_full(report: &Report) -> Option<String> {
+    when(report.host.storage == Storage::Full, "its disk is full, so it stores nothing new")
+}
+
+fn disk_read_only(report: &Report) -> Option<String> {
+    when(report.host.storage == Storage::ReadOnly, "its file system is read-only, so it stores nothing")
+}
+
+fn disk_permission_denied(report: &Report) -> Option<String> {
+    let Storage::Denied(file) = &report.host.storage else { return None };
+    Some(format!("it has no permission to write {file}, so it stores nothing new"))
+}
+
+fn disk_stalled(report: &Report) -> Option<String> {
+    let sentence = || format!("its disk has not completed a write for {STALLED_AFTER}, so it counts in no quorum");
+    (report.host.storage == Storage::Silent).then(sentence)
+}
+
+fn out_of_resources(report: &Report) -> Option<String> {
+    let Storage::Shortage(what) = &report.host.storage else { return None };
+    Some(format!("the system refuses to write its files: {what}"))
+}
+
+fn not_durable(report: &Report) -> Option<String> {
+    when(!report.host.durable, "a power loss destroys writes that it has acknowledged")
+}
+
+fn disk_slow(report: &Report) -> Option<String> {
+    let p99 = report.host.sync_p99;
+    let milliseconds = p99.0 / 1_000_000;
+    (p99 > SYNC_P99_MAX).then(|| format!("its disk is slow: one sync of a hundred takes {milliseconds}ms or longer"))
+}
+
+fn disk_nearly_full(report: &Report) -> Option<String> {
+    let disk = report.host.disk;
+    let free = disk.limit.saturating_sub(disk.used);
+    (disk.exceeds(90) && free < DISK_FREE_MIN).then(|| format!("its disk is nearly full: {} MiB are free", free >> 20))
+}
+
+// ---- Consensus.
+
+fn bootstrapping(Report { status, .. }: &Report) -> Option<String> {
+    status.cluster.is_none().then(|| {
+        let (count, missing) = (status.members.len(), names(&unreachable_peers(status)));
+        format!("first start: waiting until all {count} members have been up once; missing: {missing}")
+    })
+}
+
+fn learner(Report { status, .. }: &Report) -> Option<String> {
+    let is_member = status.members.contains(&status.node);
+    when(status.role == "learner", if is_member { "its disk is new and has no vote yet" } else { "it is not a member" })
+}
+
+fn no_leader(Report { status, .. }: &Report) -> Option<String> {
+    (status.cluster.is_some() && status.leader.is_none()).then(|| match &unreachable_peers(status)[..] {
+        [] => "it knows no leader, although it reaches all members".to_owned(),
+        missing => format!("it knows no leader, and has no link to {}", names(missing)),
+    })
+}
+
+fn repairing(Report { status, .. }: &Report) -> Option<String> {
+    when(
+        status.log_incomplete || status.unknown > 0,
+        "its disk lost records, which are being repaired from other members",
+    )
+}
+
+fn behind(report: &Report) -> Option<String> {
+    match report.lag {
+        Some(lag) => (lag > LAG_MAX).then(|| format!("it is {lag} entries behind")),
+        None => when(repairing(report).is_none(), "it is behind, and waits for a snapshot"),
+    }
+}
+
+fn peer_unreachable(Report { status, .. }: &Report) -> Option<String> {
+    let missing = unreachable_peers(status);
+    (status.cluster.is_some() && !missing.is_empty()).then(|| format!("it has no link to {}", names(&missing)))
+}
+
+fn commits_stalled(report: &Report) -> Option<String> {
+    let sentence = || format!("writes are waiting, and it has executed none for {STALLED_AFTER}");
+    (report.host.commit_wait >= STALLED_AFTER).then(sentence)
+}
+
+fn many_elections(report: &Report) -> Option<String> {
+    let (elections, minutes) = (report.host.views_lately, Host::UNREST_WITHIN.0 / 60_000_000_000);
+    (elections >= ELECTIONS_MAX)
+        .then(|| format!("it took part in {elections} unplanned elections in the last {minutes} minutes"))
+}
+
+/// Clients are sent to the address that the cluster has recorded, and the member's own file names another one.
+fn address_changed(report: &Report) -> Option<String> {
+    let own = &report.launches.get(&report.status.node)?.client;
+    let recorded = report.client_addresses.get(&report.status.node).filter(|recorded| *recorded != own)?;
+    Some(format!("the cluster knows it as {recorded}, but its configuration says {own}"))
+}
+
+fn listens_on_loopback(report: &Report) -> Option<String> {
+    let address = report.host.loopback.as_ref()?;
+    Some(format!("it listens for other members on {address}, a loopback address that their machines cannot reach"))
+}
+
+// ---- Limits.
+
+/// The first of these amounts for which `holds` is true, as `5 of at most 6 batches`.
+fn first_amount(amounts: &[(Filled, &str)], holds: impl Fn(&Filled) -> bool) -> Option<String> {
+    let (Filled { used, limit }, unit) = amounts.iter().find(|(filled, _)| holds(filled))?;
+    Some(format!("{used} of at most {limit} {unit}"))
+}
+
+fn is_nearly_full(filled: &Filled) -> bool {
+    filled.exceeds(WARN_PERCENT)
+}
+
+fn log_amounts(report: &Report) -> [(Filled, &str); 2] {
+    [(report.kept, "batches"), (report.kept_bytes, "bytes")]
+}
+
+fn log_full(report: &Report) -> Option<String> {
+    let amount = first_amount(&log_amounts(report), |log| log.limit > 0 && log.used >= log.limit)?;
+    Some(format!("its log holds {amount}: as leader it refuses writes until a snapshot is done"))
+}
+
+fn log_nearly_full(report: &Report) -> Option<String> {
+    let amount = first_amount(&log_amounts(report), is_nearly_full).filter(|_| log_full(report).is_none())?;
+    Some(format!("its log holds {amount}: snapshots take too long"))
+}
+
+fn quota_exceeded(report: &Report) -> Option<String> {
+    let state @ Filled { used, limit } = report.usage.state;
+    let sentence = || format!("the store is full: it holds {used} bytes, and refuses to grow above {limit}");
+    state.exceeds(100).then(sentence)
+}
+
+fn quota_nearly_full(report: &Report) -> Option<String> {
+    let is_near = |state: &Filled| is_nearly_full(state) && !state.exceeds(100);
+    first_amount(&[(report.usage.state, "bytes")], is_near).map(|it| format!("the store is nearly full: it holds {it}"))
+}
+
+fn alarm(report: &Report) -> Option<String> {
+    let kind = report.usage.alarms.iter().map(|alarm| alarm.kind).max()?;
+    Some(format!("an operator has raised the alarm {kind}, so it refuses writes"))
+}
+
+fn overloaded(report: &Report) -> Option<String> {
+    match first_amount(&[(report.queued, "requests")], is_nearly_full) {
+        Some(amount) => Some(format!("it is overloaded: {amount} are queued")),
+        None => when(report.host.refusals.requests > 0, "it has refused requests as overloaded in the last minute"),
+    }
+}
+
+fn connections_refused(report: &Report) -> Option<String> {
+    when(report.host.refusals.connections > 0, "it has refused clients in the last minute: too many are connected")
+}
+
+fn connections_nearly_full(Report { host, .. }: &Report) -> Option<String> {
+    let amounts = [(host.clients, "clients"), (host.http_clients, "clients of etcd and HTTP")];
+    first_amount(&amounts, is_nearly_full).map(|amount| format!("{amount} are connected"))
+}
+
+fn client_memory(Report { host, .. }: &Report) -> Option<String> {
+    if host.refusals.out_of_memory > 0 {
+        return Some("it has closed connections in the last minute: the memory for clients was used up".to_owned());
+    }
+    let amount = first_amount(&[(host.client_memory, "bytes")], is_nearly_full)?;
+    Some(format!("incomplete requests and unread answers take {amount}"))
+}
+
+fn memory_nearly_full(report: &Report) -> Option<String> {
+    let memory @ Filled { used, limit } = report.host.memory;
+    memory.exceeds(90).then(|| format!("{} of {} MiB of memory are used on its machine", used >> 20, limit >> 20))
+}
+
+fn file_limit_low(report: &Report) -> Option<String> {
+    let files @ Filled { used, limit } = report.host.files;
+    files.exceeds(100).then(|| format!("it may open {limit} files, but `clients_max` connections need {used}"))
+}
+
+// ---- TLS.
+
+/// The member's certificate, and its time of day in seconds since 1970.
+fn certificate(report: &Report) -> Option<(&Certificate, u64)> {
+    Some((report.host.certificate.as_ref()?, report.host.unix_ns / 1_000_000_000))
+}
+
+fn certificate_invalid(report: &Report) -> Option<String> {
+    let (&Certificate { not_before, not_after, .. }, now) = certificate(report)?;
+    let state = if now > not_after { "has expired" } else { "is not valid yet" };
+    (now < not_before || now > not_after).then(|| format!("its TLS certificate {state}, so clients of etcd reject it"))
+}
+
+fn certificate_expiring(report: &Report) -> Option<String> {
+    let (&Certificate { not_before, not_after, .. }, now) = certificate(report)?;
+    let warning = RENEW_WITHIN.min(not_after.saturating_sub(not_before) / 5);
+    let left = not_after.checked_sub(now).filter(|left| *left < warning)?;
+    Some(format!("its TLS certificate expires within {} h", left.div_ceil(3600).max(1)))
+}
+
+fn certificate_rejected(report: &Report) -> Option<String> {
+    let error = report.host.certificate.as_ref()?.reload_error.as_ref()?;
+    Some(format!("it keeps its old TLS certificate, because the new files are not valid: {error}"))
+}

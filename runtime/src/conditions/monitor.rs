@@ -1,0 +1,105 @@
+//! Checks all conditions once a second, logs when they begin and end, and keeps the history that some of them need.
+
+use super::ALL;
+use crate::log_limiter::LogLimiter;
+use ios_core::{
+    ids::Index,
+    message::{Refusals, Report},
+    time::{Span, Time},
+};
+use std::collections::VecDeque;
+
+const CHECK_EVERY: Span = Span::secs(1);
+/// Checks for which a refusal counts as recent: a minute, so that each scrape of Prometheus sees it.
+const RECENT_CHECKS: usize = 60;
+/// Onsets of one condition that are logged without a rate limit.
+const FREE_LINES: u32 = 10;
+
+pub(crate) struct Monitor {
+    next_check: Time,
+    /// The state of each condition, in the order of [`ALL`].
+    states: Vec<State>,
+    /// The totals at the last checks, oldest first.
+    refusals: VecDeque<Refusals>,
+    /// While writes wait: the applied index, and since when it has not changed.
+    waiting: Option<(Index, Time)>,
+}
+
+struct State {
+    /// Consecutive checks at which the condition held.
+    checks: u64,
+    is_logged: bool,
+    limiter: LogLimiter,
+}
+
+impl Monitor {
+    pub(crate) fn new() -> Self {
+        let state = |_| State { checks: 0, is_logged: false, limiter: LogLimiter::after(FREE_LINES) };
+        let refusals = [Refusals::default()].into();
+        Self { next_check: Time::ZERO, states: ALL.iter().map(state).collect(), refusals, waiting: None }
+    }
+
+    /// When [`Monitor::check`] is due.
+    pub(crate) fn deadline(&self) -> Time {
+        self.next_check
+    }
+
+    /// The refusals of the last minute, given those since the start.
+    pub(crate) fn recent(&self, total: Refusals) -> Refusals {
+        let before = self.refusals[0];
+        Refusals {
+            requests: total.requests - before.requests,
+            connections: total.connections - before.connections,
+            out_of_memory: total.out_of_memory - before.out_of_memory,
+        }
+    }
+
+    /// How long writes have waited while the log stayed at the index `applied`.
+    pub(crate) fn commit_wait(&self, now: Time, applied: Index) -> Span {
+        self.waiting.filter(|(index, _)| *index == applied).map_or(Span::ZERO, |(_, since)| now.since(since))
+    }
+
+    /// `total` counts the refusals since the start.
+    pub(crate) fn check(&mut self, now: Time, report: &Report, total: Refusals) {
+        self.next_check = now + CHECK_EVERY;
+        if self.refusals.len() > RECENT_CHECKS {
+            self.refusals.pop_front();
+        }
+        self.refusals.push_back(total);
+        let applied = report.status.applied;
+        let unchanged = self.waiting.filter(|(index, _)| *index == applied);
+        self.waiting = writes_wait(report).then(|| unchanged.unwrap_or((applied, now)));
+        self.log(now, report);
+    }
+
+    fn log(&mut self, now: Time, report: &Report) {
+        for (condition, state) in ALL.iter().zip(&mut self.states) {
+            let Some(sentence) = condition.describe(report) else {
+                if state.is_logged {
+                    tracing::info!(condition = condition.name, "a problem of this member has ended");
+                }
+                (state.checks, state.is_logged) = (0, false);
+                continue;
+            };
+            state.checks += 1;
+            // A start or an election causes some conditions for a moment.
+            if state.checks < 2 || state.is_logged || state.limiter.record(now).is_none() {
+                continue;
+            }
+            state.is_logged = true;
+            let message = format!("this member has a problem: {sentence}. `ios doctor` prints the next step");
+            if condition.is_error {
+                tracing::error!(condition = condition.name, "{message}");
+            } else {
+                tracing::warn!(condition = condition.name, "{message}");
+            }
+        }
+    }
+}
+
+fn writes_wait(report: &Report) -> bool {
+    let status = &report.status;
+    // A follower may keep an entry of an earlier view for as long as the cluster is idle.
+    let has_proposals = status.leader == Some(status.node) && status.last > status.commit_index;
+    has_proposals || report.queued.used > 0 || report.lag.is_some_and(|lag| lag > 0)
+}
