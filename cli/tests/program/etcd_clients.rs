@@ -4,7 +4,7 @@
 
 use crate::{
     etcd_python,
-    fixture::{Cluster, clean, is_required},
+    fixture::{Cluster, clean, is_available},
     readme::lines,
 };
 use std::{fs, path::Path, process::Command};
@@ -33,13 +33,6 @@ fn interpret(interpreter: &str, option: &str, program: String) -> Command {
     command
 }
 
-/// Whether a command succeeds, which finds the library of a language. Panics if `variable` requires that.
-fn is_there(command: &mut Command, variable: &str) -> bool {
-    let is_there = command.output().is_ok_and(|output| output.status.success());
-    assert!(is_there || !is_required(variable), "failed: {command:?}");
-    is_there
-}
-
 #[test]
 fn the_program_in_python_runs() {
     if etcd_python::directory().is_some() {
@@ -49,7 +42,7 @@ fn the_program_in_python_runs() {
 
 #[test]
 fn the_program_in_javascript_runs() {
-    if is_there(&mut interpret("node", "-e", "require('etcd3')".to_owned()), "IOS_ETCD3_REQUIRED") {
+    if is_available(&mut interpret("node", "-e", "require('etcd3')".to_owned()), "IOS_ETCD3_REQUIRED") {
         run("js", "hello from JavaScript", |_, program| interpret("node", "-e", program));
     }
 }
@@ -68,7 +61,7 @@ fn go(arguments: &[&str]) -> Command {
 #[test]
 fn the_program_in_go_runs() {
     let [on_page, in_debian] = GO_PACKAGES;
-    if is_there(&mut go(&["list", in_debian]), "IOS_ETCD_GO_REQUIRED") {
+    if is_available(&mut go(&["list", in_debian]), "IOS_ETCD_GO_REQUIRED") {
         run("go", "hello from Go", |directory, program| {
             let path = directory.join("main.go");
             fs::write(&path, program.replace(on_page, in_debian)).unwrap();

@@ -1,7 +1,7 @@
 //! Certificates as `openssl` makes them, at a real member: their kinds, their renewal, and what the log says.
 
 use crate::{
-    fixture::{Cluster, IOS, assert_success, connect, eventually, shell},
+    fixture::{Cluster, IOS, assert_success, connect, eventually, has_tls_tools, shell},
     http::get,
 };
 use std::{fs, io::Write, process::Command};
@@ -13,12 +13,13 @@ const P521: &str = "ecparam -name secp521r1 -genkey";
 struct Member(Cluster);
 
 impl Member {
-    /// With the authority `ca`, and its certificate `good`.
-    fn prepare() -> Self {
+    /// With the authority `ca`, and its certificate `good`. `None` without the tools.
+    fn prepare() -> Option<Self> {
+        has_tls_tools().then_some(())?;
         let member = Self(Cluster::prepare(1, ""));
         member.self_sign("ca", P256);
         member.issue("good", "ca", P256, 30, "");
-        member
+        Some(member)
     }
 
     fn run(&self, line: &str) {
@@ -89,7 +90,7 @@ impl Member {
 
 #[test]
 fn the_kinds_of_certificates_that_etcd_accepts_are_accepted() {
-    let mut member = Member::prepare();
+    let Some(mut member) = Member::prepare() else { return };
     member.self_sign("ca521", P521);
     member.issue("p521", "ca521", P521, 30, "");
     member.self_sign("self", P256);
@@ -102,7 +103,7 @@ fn the_kinds_of_certificates_that_etcd_accepts_are_accepted() {
 
 #[test]
 fn a_self_signed_certificate_serves_both_sides_of_an_import() {
-    let mut source = Member::prepare();
+    let Some(mut source) = Member::prepare() else { return };
     source.self_sign("self", P256);
     source.issue_version_1("version-1", "ca", 30);
     source.start("self", "self.crt ca.crt");
@@ -120,7 +121,7 @@ fn a_self_signed_certificate_serves_both_sides_of_an_import() {
 
 #[test]
 fn certificates_that_prove_nothing_are_refused() {
-    let mut member = Member::prepare();
+    let Some(mut member) = Member::prepare() else { return };
     // Another authority with the name of the trusted one, and a certificate that is trusted but is no authority.
     member.run(&format!("openssl {P256} >false.key; openssl req -x509 -key false.key -subj /CN=ca -out false.crt"));
     member.issue_version_1("forged", "false", 30);
@@ -147,7 +148,7 @@ fn certificates_that_prove_nothing_are_refused() {
 
 #[test]
 fn failed_handshakes_are_counted_and_logged_at_a_limited_rate() {
-    let mut member = Member::prepare();
+    let Some(mut member) = Member::prepare() else { return };
     member.start("good", "ca.crt");
     drop(connect(member.0.etcd_address(0)));
     for _ in 0..100 {
@@ -160,7 +161,7 @@ fn failed_handshakes_are_counted_and_logged_at_a_limited_rate() {
 
 #[test]
 fn an_expired_certificate_does_not_replace_a_good_one() {
-    let mut member = Member::prepare();
+    let Some(mut member) = Member::prepare() else { return };
     member.issue("expired", "ca", P256, -1, "");
     member.issue("renewed", "ca", P256, 60, "");
     member.start("good", "ca.crt");
@@ -179,7 +180,7 @@ fn an_expired_certificate_does_not_replace_a_good_one() {
 
 #[test]
 fn a_member_with_tls_warns_that_its_other_ports_are_open() {
-    let mut member = Member::prepare();
+    let Some(mut member) = Member::prepare() else { return };
     member.start("good", "ca.crt");
     member.wait_for_log("TLS protects only the port for clients of etcd");
     assert!(member.0.log(0).contains(&format!("{},", member.0.client_address(0))));

@@ -1,10 +1,10 @@
 //! Stock clients of HTTP get the same answers with TLS as without it. With TLS, most of them choose HTTP/2.
 //!
-//! A missing program fails the test, unless its variable is set to an empty string.
+//! The gate requires all these programs. Elsewhere a missing one is skipped.
 
 use crate::{
     etcd::write_certificates,
-    fixture::{Cluster, assert_success, eventually, own_address, shell},
+    fixture::{Cluster, assert_success, eventually, has_tls_tools, is_available, own_address, shell},
     http::get,
 };
 use std::{
@@ -34,10 +34,6 @@ const READS: [(&str, &str, &str, u16); 11] = [
 ];
 const WITHOUT_QUORUM: [(&str, &str, &str, u16); 3] =
     [("GET", "/readyz", "", 503), ("HEAD", "/health", "", 503), ("GET", "/livez", "", 200)];
-
-fn is_wanted(variable: &str) -> bool {
-    std::env::var_os(variable).is_none_or(|value| !value.is_empty())
-}
 
 #[derive(PartialEq, Debug)]
 struct Answer {
@@ -120,13 +116,13 @@ fn clients(cluster: &Cluster, files: &[String]) -> Vec<Client> {
         client(&["curl", "--http2-prior-knowledge"], &plain, "HTTP/2"),
         client(&["curl"], &tls, "HTTP/2"),
     ];
-    if is_wanted("IOS_ETCD_GO_REQUIRED") {
+    if is_available(Command::new("go").arg("version"), "IOS_ETCD_GO_REQUIRED") {
         let program = cluster.root.path().join("client").display().to_string();
         let built = Command::new("go").args(["build", "-o", &program, "client.go"]).current_dir(SOURCES).output();
         assert_success(&built.expect("Go is installed"));
         clients.push(client(&[&program], &tls, "HTTP/2"));
     }
-    if is_wanted("IOS_ETCD3_REQUIRED") {
+    if is_available(Command::new("node").args(["-e", "fetch"]), "IOS_ETCD3_REQUIRED") {
         clients.push(client(&["node", &format!("{SOURCES}/client.js")], &tls, "HTTP/1"));
     }
     clients
@@ -146,6 +142,9 @@ fn compare(clients: &[Client], requests: &[(&str, &str, &str, u16)]) {
 }
 
 fn check_clients(has_client_ca: bool) {
+    if !has_tls_tools() {
+        return;
+    }
     let (mut cluster, files) = start(has_client_ca);
     let clients = clients(&cluster, &files);
     compare(&clients, &READS);
@@ -163,7 +162,7 @@ fn check_clients(has_client_ca: bool) {
     for curl in clients.iter().filter(|client| client.program[0] == "curl") {
         assert_eq!(curl.ask("PUT", "/keys/long", &format!("@{}", long.display())).status, 413, "{curl:?}");
     }
-    if is_wanted("IOS_PROMTOOL_REQUIRED") {
+    if is_available(Command::new("prometheus").arg("--version"), "IOS_PROMTOOL_REQUIRED") {
         check_prometheus(&cluster, &files);
     }
     cluster.kill(1);
