@@ -31,7 +31,7 @@ impl Ghost {
         self.losses.stateless.remove(&node);
         self.losses.incomplete.remove(&node);
         if loss {
-            let mut below = (0..=self.log.last().0).rev().map(Index);
+            let mut below = (self.log.first().0..=self.log.last().0).rev().map(Index);
             let last = below.find(|index| self.log.accepted(node, *index, EVERY_VIEW).is_some());
             self.losses.incomplete.insert(node, last.unwrap_or(Index::ZERO));
         }
