@@ -172,7 +172,8 @@ fn a_leader_whose_follower_stores_nothing() {
     let cluster = on_faulty_disks(2, "");
     let id = cluster.leader();
     set_fault(&cluster, &format!("/n{}/log 0 -1", 1 - id));
-    assert!(!try_put(&cluster, "a", "1"));
+    // `etcdctl endpoint health` asks this besides a read, which still works.
+    assert!(etcd(&cluster, id, "maintenance/alarm", &json!({}))["error"].is_string());
     assert_not_ready(&cluster, id, "commits-stalled");
 }
 

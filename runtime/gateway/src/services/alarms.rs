@@ -13,7 +13,7 @@ use crate::{
 use ios_core::{
     client::Ask,
     message::{Alarm, AlarmKind, Storage},
-    service::store::Operation,
+    service::store::{List, Operation},
 };
 
 pub async fn alarm(call: &Call, asked: AlarmRequest) -> Result<AlarmResponse, Error> {
@@ -24,10 +24,7 @@ pub async fn alarm(call: &Call, asked: AlarmRequest) -> Result<AlarmResponse, Er
     };
     let alarms = match (asked.action(), kind) {
         (AlarmAction::Get, _) => {
-            // `etcdctl endpoint health` relies on this call to fail at a member that cannot write.
-            if let Some(text) = call.member(disk_error) {
-                return Err(Error::with(Code::Unavailable, text));
-            }
+            check_writable(call).await?;
             call.member(active).into_iter().filter(|alarm| kind.is_none_or(|kind| kind == alarm.kind)).collect()
         }
         (_, None) => Vec::new(),
@@ -42,6 +39,19 @@ pub async fn alarm(call: &Call, asked: AlarmRequest) -> Result<AlarmResponse, Er
     };
     let header = call.header(call.member(|member| member.status.revision));
     Ok(AlarmResponse { header, alarms: alarms.into_iter().map(to_message).collect() })
+}
+
+/// `etcdctl endpoint health` relies on the list of alarms to fail where nothing can be written: in etcd it goes through
+/// the log. A refresh of no leases changes nothing, is allowed by every alarm, and does not wait behind other writes.
+async fn check_writable(call: &Call) -> Result<(), Error> {
+    if let Some(text) = call.member(disk_error) {
+        return Err(Error::with(Code::Unavailable, text));
+    }
+    // A full disk has an alarm, which the client must see.
+    if call.member(|member| member.storage != Storage::Full) {
+        call.execute_urgently(Ask::Write, request(Operation::Refresh { leases: List::new(&[]) })).await?;
+    }
+    Ok(())
 }
 
 /// The alarms, and any failure of the disk, as the `errors` of `Maintenance/Status`.
