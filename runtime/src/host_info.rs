@@ -194,23 +194,36 @@ pub fn memory_limit() -> u64 {
     }
 }
 
-/// Used memory and its limit: those of the process's control group if it has a limit, else of the machine. Page cache
-/// does not count as used, because the system reclaims it on demand.
+/// Used memory and its limit: those of the machine, or of the control group with the lowest limit if that is less. Page
+/// cache does not count as used, because the system reclaims it on demand.
 fn memory() -> Filled {
-    let read = |path: String| fs::read_to_string(path).ok();
-    let group = read("/proc/self/cgroup".to_owned());
-    let group = group.iter().flat_map(|text| text.lines()).find_map(|line| line.strip_prefix("0::")).unwrap_or("/");
-    let file = |name: &str| read(format!("/sys/fs/cgroup{}/{name}", group.trim_end_matches('/')));
-    if let Some(limit) = file("memory.max").and_then(|text| text.trim().parse().ok())
-        && let Some(used) = file("memory.stat").and_then(|text| number(&text, "anon "))
-    {
-        return Filled { used, limit };
-    }
-    let machine = read("/proc/meminfo".to_owned()).unwrap_or_default();
-    match (number(&machine, "MemTotal:"), number(&machine, "MemAvailable:")) {
-        (Some(total), Some(available)) => Filled { used: total.saturating_sub(available) << 10, limit: total << 10 },
-        _ => Filled::default(),
-    }
+    let read = |path| fs::read_to_string(path).unwrap_or_default();
+    let text = read("/proc/meminfo");
+    let machine = number(&text, "MemTotal:")
+        .zip(number(&text, "MemAvailable:"))
+        .map(|(total, available)| Filled { used: total.saturating_sub(available) << 10, limit: total << 10 });
+    let group = group_memory(Path::new("/sys/fs/cgroup"), &read("/proc/self/cgroup"));
+    machine.into_iter().chain(group).min_by_key(|memory| memory.limit).unwrap_or_default()
+}
+
+/// The memory of the control group with the lowest limit, among `groups` and those above them. `groups` has the format
+/// of `/proc/self/cgroup`. A container may see its own group at `root`, whatever its path is.
+fn group_memory(root: &Path, groups: &str) -> Option<Filled> {
+    let of_line = |line: &str| {
+        let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
+        // Version 2 names no controllers, and version 1 has a hierarchy for each.
+        let (root, limit, used) = match controllers {
+            "" => (root.to_owned(), "memory.max", "anon "),
+            "memory" => (root.join("memory"), "memory.limit_in_bytes", "total_rss "),
+            _ => return None,
+        };
+        let of_group = |group: &Path| {
+            let read = |name| fs::read_to_string(root.join(group).join(name)).ok();
+            Some(Filled { limit: read(limit)?.trim().parse().ok()?, used: number(&read("memory.stat")?, used)? })
+        };
+        Path::new(group.trim_start_matches('/')).ancestors().filter_map(of_group).min_by_key(|memory| memory.limit)
+    };
+    groups.lines().find_map(of_line)
 }
 
 /// The number after `name` in a text such as `/proc/meminfo`, which has a name and a number in each line.
@@ -255,6 +268,28 @@ mod tests {
         let Process { processor_time, resident_bytes, virtual_bytes, open_files, open_files_max } = process();
         assert!(processor_time > Span::ZERO && 0 < resident_bytes && resident_bytes < virtual_bytes);
         assert!(2 < open_files && open_files <= open_files_max, "{open_files} of {open_files_max}");
+    }
+
+    #[test]
+    fn the_lowest_limit_of_a_control_group_and_its_parents_counts_in_both_versions() {
+        let root = tempfile::tempdir().unwrap();
+        let write = |group: &str, name: &str, limit: &str, statistics: &str| {
+            let group = root.path().join(group);
+            fs::create_dir_all(&group).unwrap();
+            fs::write(group.join(name), limit).unwrap();
+            fs::write(group.join("memory.stat"), statistics).unwrap();
+        };
+        write("slice", "memory.max", "300\n", "anon 30\n");
+        write("slice/unlimited", "memory.max", "max\n", "anon 1\n");
+        write("slice/large", "memory.max", "400\n", "anon 1\n");
+        write("slice/small", "memory.max", "200\n", "anon 20\n");
+        write("memory", "memory.limit_in_bytes", "100\n", "rss 1\ntotal_rss 10\n");
+        let memory = |groups| group_memory(root.path(), groups).map(|memory| (memory.used, memory.limit));
+        assert_eq!(memory("0::/slice/small\n"), Some((20, 200)));
+        assert_eq!(memory("0::/slice/large\n"), Some((30, 300)));
+        assert_eq!(memory("0::/slice/unlimited\n"), Some((30, 300)));
+        assert_eq!(memory("5:cpu:/slice\n4:memory:/docker/id\n0::/\n"), Some((10, 100)));
+        assert_eq!(memory("0::/\n"), None);
     }
 
     #[test]
