@@ -48,8 +48,8 @@ pub struct ClusterFile {
     pub persistence: Persistence,
     /// Limits of one member for all its clients together.
     pub limits: ClientLimits,
-    /// While keys and values take more bytes than this, the leader refuses requests that add to them. Deletions, leases
-    /// and reads go on. By default, a quarter of the machine's memory, or of the process's limit.
+    /// While keys and values take more bytes than this, this member refuses requests that add to them. Deletions,
+    /// leases and reads go on. By default, a quarter of the machine's memory, or of the process's limit.
     pub max_state_bytes: Option<u64>,
     /// The files with which the port for clients of etcd speaks TLS.
     pub tls: Option<TlsFiles>,

@@ -66,6 +66,10 @@ impl Store {
         writer: &mut Writer<'_>,
     ) {
         for operation in operations.items() {
+            if !predicts && let Operation::Put(Put { key, lease: Attach::To(LeaseId::NONE), .. }) = operation {
+                // A key that leaves its lease makes room in the reserve, which could be filled again without end.
+                growth.added += self.entries.get(key).map_or(0, |entry| entry.reserved_weight(&Key::new(key)));
+            }
             match operation {
                 Operation::Put(Put { key, value: Some(value), lease, .. }) => match self.entries.get(key) {
                     Some(entry) => growth.resize(entry.value.len(), value.len()),

@@ -76,6 +76,17 @@ fn above_the_ceiling_only_the_reserve_and_requests_that_cannot_grow_are_admitted
 }
 
 #[test]
+fn above_the_ceiling_a_key_cannot_leave_the_reserve_by_losing_its_lease() {
+    for (megabytes, verdict) in [(1, Ok(())), (65, FULL)] {
+        let mut shop = full_store(megabytes);
+        let at = Applied { index: Index(2), position: 0, log_time: Time::ZERO };
+        let attach = Operation::put_with_lease(b"k", b"v", LEASE);
+        shop.store.apply(&at, &encode_list(&[attach]), &mut Vec::new());
+        assert_eq!((admit(&shop, &[put(b"k", b"v")]), admit(&shop, &[attach])), (verdict, Ok(())));
+    }
+}
+
+#[test]
 fn an_alarm_blocks_writes_until_it_is_cleared_and_is_part_of_snapshots() {
     let mut shop = Shop::default();
     let set = |kind, is_active| Operation::Alarm { alarm: Alarm { member: 3, kind }, is_active };
