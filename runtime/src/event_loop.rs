@@ -333,6 +333,7 @@ impl<S: Service> EventLoop<S> {
         self.etcd.iter_mut().for_each(|etcd| etcd.flush(now));
         self.submit_operations(now);
         if self.monitor.deadline() <= now {
+            self.disk.expire_times(now);
             let report = self.report(now);
             self.monitor.check(now, &report, self.refusals());
         }

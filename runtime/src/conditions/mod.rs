@@ -7,19 +7,16 @@ mod monitor;
 
 pub(crate) use monitor::Monitor;
 
-use crate::disk::STALLED_AFTER;
+use crate::disk::{SLOW_SYNC, STALLED_AFTER};
 use ios_core::{
     ids::NodeId,
     message::{Certificate, Filled, Host, Report, Status, Storage},
-    time::Span,
 };
 
 /// Entries by which a member may lag: the widest window.
 pub const LAG_MAX: u64 = 4096;
 /// A warning begins above this part of a limit.
 const WARN_PERCENT: u64 = 80;
-/// A disk slows all clients down if one of a hundred syncs takes longer.
-const SYNC_P99_MAX: Span = Span::millis(25);
 /// Unplanned elections in ten minutes. A healthy cluster has one only after a failure.
 const ELECTIONS_MAX: u64 = 5;
 /// Bytes. A disk is nearly full if less than this and less than a tenth of it is free.
@@ -149,7 +146,7 @@ fn not_durable(report: &Report) -> Option<String> {
 fn disk_slow(report: &Report) -> Option<String> {
     let p99 = report.host.sync_p99;
     let milliseconds = p99.0 / 1_000_000;
-    (p99 > SYNC_P99_MAX).then(|| format!("its disk is slow: one sync of a hundred takes {milliseconds}ms or longer"))
+    (p99 > SLOW_SYNC).then(|| format!("its disk is slow: one sync of a hundred takes {milliseconds}ms or longer"))
 }
 
 fn disk_nearly_full(report: &Report) -> Option<String> {

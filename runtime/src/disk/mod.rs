@@ -21,7 +21,7 @@ mod watch;
 
 pub use files::Files;
 pub use persistence::Persistence;
-pub use sync_times::SyncTimes;
+pub use sync_times::{SLOW_SYNC, SyncTimes};
 
 use crate::{clock::Clock, directory::Directory};
 use condition::Condition;
@@ -158,6 +158,11 @@ impl Disk {
     /// Durations of group commits.
     pub fn times(&self) -> &SyncTimes {
         &self.times
+    }
+
+    /// Lets old delays expire from [`SyncTimes::p99`]. To be called every few seconds at least.
+    pub fn expire_times(&mut self, now: Time) {
+        self.times.expire(now);
     }
 
     /// Number of operations under way on the workers.

@@ -1,6 +1,6 @@
 //! A histogram of how long group commits took.
 
-use ios_core::time::Span;
+use ios_core::time::{Span, Time};
 
 /// Upper bounds of the buckets, in microseconds. Longer durations are counted after the last bucket.
 pub const BOUNDS_US: [u64; 14] =
@@ -8,6 +8,11 @@ pub const BOUNDS_US: [u64; 14] =
 
 /// Group commits per era. [`SyncTimes::p99`] covers the last one to two eras.
 const ERA: u64 = 2048;
+
+/// A disk slows all clients down if one of a hundred syncs takes longer.
+pub const SLOW_SYNC: Span = Span::millis(25);
+/// How long slow group commits count for the percentile, if no further one follows.
+const SLOW_FOR: Span = Span::secs(300);
 
 /// Group commits, counted by duration.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -18,6 +23,10 @@ pub struct SyncTimes {
     eras: [[u64; BOUNDS_US.len() + 1]; 2],
     /// Longest duration in the previous era and in this one.
     longest_us: [u64; 2],
+    /// Whether one was slow since the last [`SyncTimes::expire`].
+    was_slow: bool,
+    /// When that was last found.
+    slow_at: Time,
 }
 
 impl SyncTimes {
@@ -27,9 +36,19 @@ impl SyncTimes {
         self.counts[BOUNDS_US.partition_point(|bound| *bound < us)] += 1;
         self.sum_us = self.sum_us.saturating_add(us);
         self.longest_us[1] = self.longest_us[1].max(us);
+        self.was_slow |= took > SLOW_SYNC;
         if self.count().is_multiple_of(ERA) {
             self.eras = [self.eras[1], self.counts];
             self.longest_us = [self.longest_us[1], 0];
+        }
+    }
+
+    /// Starts the percentile anew if only old group commits make it slow. On a quiet member they would stay for days.
+    pub fn expire(&mut self, now: Time) {
+        if std::mem::take(&mut self.was_slow) {
+            self.slow_at = now;
+        } else if now.since(self.slow_at) >= SLOW_FOR && self.p99() > SLOW_SYNC {
+            (self.eras, self.longest_us) = ([self.counts; 2], [0; 2]);
         }
     }
 
@@ -79,6 +98,21 @@ mod tests {
         let buckets: Vec<_> = times.buckets().collect();
         assert_eq!((buckets[0], buckets[1], buckets[13]), ((25, 2), (50, 3), (1_000_000, 3)));
         assert_eq!((times.count(), times.sum_us()), (4, 25 + 26 + 2_000_000));
+    }
+
+    #[test]
+    fn a_short_delay_does_not_mark_a_quiet_disk_as_slow_for_ever() {
+        let mut times = SyncTimes::default();
+        let p99_at = |times: &mut SyncTimes, seconds| {
+            times.expire(Time::ZERO + Span::secs(seconds));
+            times.p99()
+        };
+        [1, 50, 50].into_iter().for_each(|ms| times.take(Span::millis(ms)));
+        assert_eq!(p99_at(&mut times, 1000), Span::millis(50));
+        assert_eq!(p99_at(&mut times, 1299), Span::millis(50));
+        assert_eq!(p99_at(&mut times, 1300), Span::ZERO);
+        times.take(Span::millis(1));
+        assert_eq!((p99_at(&mut times, 2000), times.count()), (Span::millis(1), 4));
     }
 
     #[test]
