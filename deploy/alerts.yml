@@ -133,7 +133,7 @@ groups:
         expr: ios_condition{name="certificate-invalid"} == 1
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }}: the TLS certificate has expired, or is not valid yet"
+          summary: "{{ $labels.instance }}: the TLS certificate has expired, is not valid yet, or is not for servers"
           runbook: docs/runbook.md#certificate-invalid
       - alert: IosAddressChanged
         expr: ios_condition{name="address-changed"} == 1
@@ -223,6 +223,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: new files for TLS are not valid, so the old ones stay in use"
           runbook: docs/runbook.md#certificate-rejected
+      - alert: IosCertificateUnsuitable
+        expr: ios_condition{name="certificate-unsuitable"} == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }}: the certificate lacks the member's address, or no client CA is valid"
+          runbook: docs/runbook.md#certificate-unsuitable
 
   - name: ios-cluster
     rules:

@@ -108,6 +108,7 @@ const OTHERS: &[Check] = &[
     Own(&conditions::MANY_ELECTIONS, remedies::many_elections),
     Own(&conditions::CERTIFICATE_EXPIRING, remedies::certificate),
     Own(&conditions::CERTIFICATE_REJECTED, remedies::certificate),
+    Own(&conditions::CERTIFICATE_UNSUITABLE, remedies::unsuitable_certificate),
     Compare("versions-differ", other_version),
     Compare(addresses::DIFFER, addresses::harmless),
     Compare(conditions::LISTENS_ON_LOOPBACK.name, addresses::harmless_loopback),

@@ -175,3 +175,7 @@ pub(super) fn certificate(subject: &Subject<'_>) -> Advice {
     let files = format!("the files that `etcd_certificate` and `etcd_key` name in {}", subject.file());
     format!("write a valid certificate and its key into {files}: the member reads them within seconds").into()
 }
+
+pub(super) fn unsuitable_certificate(_: &Subject<'_>) -> Advice {
+    "replace that file, and the key if it changes too: the member reads them within seconds".into()
+}

@@ -212,6 +212,10 @@ pub struct Certificate {
     pub not_after: u64,
     /// Why the files on disk were rejected, if they differ from the certificate in use.
     pub reload_error: Option<String>,
+    /// Its extended key usage allows servers.
+    pub is_for_servers: bool,
+    /// Why some clients may fail with the files in use, apart from the dates and the usage of the certificate.
+    pub defect: Option<String>,
 }
 
 /// Whether a data directory takes writes, and if not, why. The member recovers by itself from every problem except

@@ -93,6 +93,7 @@ conditions! {
     LISTENS_ON_LOOPBACK = warning("listens-on-loopback", listens_on_loopback);
     CERTIFICATE_EXPIRING = warning("certificate-expiring", certificate_expiring);
     CERTIFICATE_REJECTED = warning("certificate-rejected", certificate_rejected);
+    CERTIFICATE_UNSUITABLE = warning("certificate-unsuitable", certificate_unsuitable);
 }
 
 /// The members to which this one has no connection.
@@ -302,9 +303,14 @@ fn certificate(report: &Report) -> Option<(&Certificate, u64)> {
 }
 
 fn certificate_invalid(report: &Report) -> Option<String> {
-    let (&Certificate { not_before, not_after, .. }, now) = certificate(report)?;
-    let state = if now > not_after { "has expired" } else { "is not valid yet" };
-    (now < not_before || now > not_after).then(|| format!("its TLS certificate {state}, so clients of etcd reject it"))
+    let (&Certificate { not_before, not_after, is_for_servers, .. }, now) = certificate(report)?;
+    let faults = [
+        (now > not_after, "has expired"),
+        (now < not_before, "is not valid yet"),
+        (!is_for_servers, "lacks the extended key usage serverAuth"),
+    ];
+    let (_, fault) = faults.into_iter().find(|(holds, _)| *holds)?;
+    Some(format!("its TLS certificate {fault}, so clients of etcd reject it"))
 }
 
 fn certificate_expiring(report: &Report) -> Option<String> {
@@ -317,4 +323,9 @@ fn certificate_expiring(report: &Report) -> Option<String> {
 fn certificate_rejected(report: &Report) -> Option<String> {
     let error = report.host.certificate.as_ref()?.reload_error.as_ref()?;
     Some(format!("it keeps its old TLS certificate, because the new files are not valid: {error}"))
+}
+
+fn certificate_unsuitable(report: &Report) -> Option<String> {
+    let defect = report.host.certificate.as_ref()?.defect.as_ref()?;
+    Some(format!("clients of etcd may fail with its files for TLS: {defect}"))
 }

@@ -226,8 +226,8 @@ impl EtcdPort {
     }
 
     pub(crate) fn certificate(&self) -> Option<Certificate> {
-        let TlsStatus { valid_from, expires, reload_error, .. } = self.tls_status()?;
-        Some(Certificate { not_before: valid_from, not_after: expires, reload_error })
+        let TlsStatus { valid_from, expires, reload_error, is_for_servers, defect, .. } = self.tls_status()?;
+        Some(Certificate { not_before: valid_from, not_after: expires, reload_error, is_for_servers, defect })
     }
 
     /// Takes note that the poll reported waiting connections.

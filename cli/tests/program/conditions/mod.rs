@@ -313,19 +313,34 @@ fn a_member_at_another_address_than_the_cluster_knows() {
     assert_visible(&cluster, 0, "address-changed");
 }
 
-#[test]
-fn a_certificate_that_expires() {
+/// One member with a self-signed certificate for its address, with this change.
+fn with_certificate(change: fn(&mut rcgen::CertificateParams)) -> Cluster {
     let mut cluster = Cluster::prepare(1, "");
     let (root, host) = (cluster.root.path().to_owned(), cluster.addresses[0].to_string());
     let mut parameters = rcgen::CertificateParams::new([host]).unwrap();
-    parameters.not_after = (SystemTime::now() + Duration::from_secs(15)).into();
+    change(&mut parameters);
     let key = rcgen::KeyPair::generate().unwrap();
     fs::write(root.join("own.crt"), parameters.self_signed(&key).unwrap().pem()).unwrap();
     fs::write(root.join("own.key"), key.serialize_pem()).unwrap();
     let files = format!("IOS_NODE_ETCD_CERTIFICATE={0}/own.crt IOS_NODE_ETCD_KEY={0}/own.key", root.display());
     cluster.start_member_after(0, &format!("export {files}"));
+    cluster
+}
+
+#[test]
+fn a_member_that_starts_with_the_wrong_certificate() {
+    let cluster = with_certificate(|it| it.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ClientAuth]);
+    assert_visible(&cluster, 0, "certificate-invalid");
+    assert_eq!(health(&cluster, 0), (200, 503, false));
+    let cluster = with_certificate(|it| it.subject_alt_names = vec![rcgen::SanType::IpAddress([192, 0, 2, 1].into())]);
+    assert_visible(&cluster, 0, "certificate-unsuitable");
+}
+
+#[test]
+fn a_certificate_that_expires() {
+    let cluster = with_certificate(|it| it.not_after = (SystemTime::now() + Duration::from_secs(15)).into());
     assert_visible(&cluster, 0, "certificate-expiring");
-    fs::write(root.join("own.key"), "garbage").unwrap();
+    fs::write(cluster.root.path().join("own.key"), "garbage").unwrap();
     assert_visible(&cluster, 0, "certificate-rejected");
     assert_visible(&cluster, 0, "certificate-invalid");
     assert_eq!(health(&cluster, 0), (200, 503, false));

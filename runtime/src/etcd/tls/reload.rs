@@ -33,7 +33,7 @@ use std::{
 const READ_EVERY: Duration = Duration::from_secs(1);
 
 /// The state of a member's certificates.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct TlsStatus {
     /// When the certificate in use expires, or an intermediate one before it, in seconds since 1970.
     pub expires: u64,
@@ -43,6 +43,10 @@ pub(crate) struct TlsStatus {
     pub reload_error: Option<String>,
     /// Reads that have found such files. It grows with every read until they are corrected.
     pub reload_failures: u64,
+    /// The extended key usage of the certificate in use allows servers.
+    pub is_for_servers: bool,
+    /// Why some clients may fail with the files in use, apart from the dates and the usage of the certificate.
+    pub defect: Option<String>,
 }
 
 /// What the thread shares with the event loop.
@@ -126,11 +130,10 @@ impl Reloader {
         let loaded = files.load(&in_use)?;
         let host = address.and_then(|address| address.rsplit_once(':')).map(|(host, _)| host.trim_matches(['[', ']']));
         let host = host.and_then(|host| ServerName::try_from(host.to_owned()).ok());
-        let Certificate { not_before: valid_from, not_after: expires, .. } = *loaded.first_to_expire();
-        let status = TlsStatus { expires, valid_from, reload_error: None, reload_failures: 0 };
-        let shared = Arc::new(Mutex::new(Shared { config: loaded.config.clone(), status }));
+        let shared = Arc::new(Mutex::new(Shared { config: loaded.config.clone(), status: TlsStatus::default() }));
         let failure_log = LogLimiter::default();
         let reloader = Self { files, host, in_use, loaded, last_read: None, shared, failure_log };
+        reloader.publish(unix);
         reloader.warn_of_defects(unix);
         Ok(reloader)
     }
@@ -138,6 +141,8 @@ impl Reloader {
     /// Reads the files, and uses them if they have changed and are good. Refused ones are judged again each time,
     /// because a certificate may have become valid.
     pub fn refresh(&mut self, now: Time, unix: u64) {
+        // An authority may have expired meanwhile.
+        self.publish(unix);
         let read = self.files.read();
         if self.last_read.replace(read.clone()).as_ref() != Some(&read) {
             return;
@@ -176,13 +181,21 @@ impl Reloader {
                  its authority, and that theirs is in that file"
             );
         }
-        let mut shared = lock(&self.shared);
-        (shared.config, shared.status.expires) = (new.config.clone(), expires);
-        shared.status.valid_from = new.first_to_expire().not_before;
-        drop(shared);
         (self.in_use, self.loaded) = (contents, new);
+        self.publish(unix);
         self.warn_of_defects(unix);
         Ok(())
+    }
+
+    /// Shares the files in use, and their state, with the event loop.
+    fn publish(&self, unix: u64) {
+        let (defects, first) = (self.defects(&self.loaded, unix), self.loaded.first_to_expire());
+        let defect = [Defect::Name, Defect::NoAuthority].iter().find_map(|defect| defects.get(defect));
+        let Shared { config, status } = &mut *lock(&self.shared);
+        *config = self.loaded.config.clone();
+        (status.valid_from, status.expires) = (first.not_before, first.not_after);
+        status.is_for_servers = !defects.contains_key(&Defect::Usage);
+        status.defect = defect.map(BadFile::to_string);
     }
 
     /// Refuses new files that are worse than those in use.
