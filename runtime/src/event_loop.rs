@@ -13,7 +13,7 @@
 
 use crate::{
     clock::{Clock, unix_ns, until},
-    conditions::Monitor,
+    conditions::{self, Monitor},
     disk::Disk,
     etcd::EtcdPort,
     host_info::HostInfo,
@@ -437,9 +437,12 @@ impl<S: Service> EventLoop<S> {
         for output in &mut out {
             match output {
                 Output::Reply { response: ClientResponse::Report { report, .. }, .. } => **report = self.report(now),
-                Output::Reply { response: ClientResponse::Refused { refusal, .. }, .. } => {
-                    self.overloaded += u64::from(matches!(refusal, Refusal::Overloaded { .. }));
-                }
+                Output::Reply { response: ClientResponse::Refused { refusal, .. }, .. } => match refusal {
+                    Refusal::Overloaded { .. } => self.overloaded += 1,
+                    Refusal::Full { .. } => self.monitor.confirm(&conditions::QUOTA_EXCEEDED),
+                    Refusal::Alarm(_) => self.monitor.confirm(&conditions::ALARM),
+                    _ => {}
+                },
                 _ => {}
             }
         }

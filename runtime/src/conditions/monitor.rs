@@ -1,6 +1,6 @@
 //! Checks all conditions once a second, logs when they begin and end, and keeps the history that some of them need.
 
-use super::ALL;
+use super::{ALL, Condition};
 use crate::log_limiter::LogLimiter;
 use ios_core::{
     ids::Index,
@@ -42,6 +42,15 @@ impl Monitor {
     /// When [`Monitor::check`] is due.
     pub(crate) fn deadline(&self) -> Time {
         self.next_check
+    }
+
+    /// A client has run into this condition, so it is no passing one. Unless it was seen twice already, a check is due
+    /// at once, and logs it.
+    pub(crate) fn confirm(&mut self, condition: &Condition) {
+        let found = ALL.iter().zip(&mut self.states).find(|(known, _)| known.name == condition.name);
+        if let Some((_, state)) = found.filter(|(_, state)| state.checks < 2) {
+            (state.checks, self.next_check) = (1, Time::ZERO);
+        }
     }
 
     /// The refusals of the last minute, given those since the start.

@@ -264,6 +264,16 @@ fn a_full_store_has_an_alarm_that_clears_itself() {
 }
 
 #[test]
+fn a_store_that_refuses_a_write_is_logged_even_if_it_is_full_only_for_a_moment() {
+    let cluster = Cluster::start(1, "[node]\nmax_state_bytes = 100\n");
+    cluster.ios(&["put", "a", "1"]);
+    let refused = etcd(&cluster, 0, "kv/put", &json!({"key": "Yg=="}));
+    assert_eq!(refused["error"], "etcdserver: mvcc: database space exceeded");
+    cluster.ios(&["delete", "a"]);
+    eventually("it is logged", || cluster.log(0).contains(&promised_text("quota-exceeded")));
+}
+
+#[test]
 fn an_alarm_that_an_operator_raises_holds_at_all_members_and_after_a_restart() {
     let mut cluster = Cluster::start(2, "");
     cluster.ios(&["put", "a", "1"]);
