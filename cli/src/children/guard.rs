@@ -33,6 +33,9 @@ use std::{
 
 /// How long the guard may take to notice that the machine was suspended.
 const CHECK: Span = Span::millis(100);
+/// How long processes that the command has left behind may take to end by themselves, unless the grace is shorter. A
+/// filter such as the one in `exec > >(tee log)` gets the end of its input only when the command has ended.
+const LINGER_MAX: Span = Span::secs(2);
 /// Other systems have no subreapers. There, the guard's process group stands in for its descendants.
 const SEES_DESCENDANTS: bool = cfg!(target_os = "linux");
 
@@ -106,17 +109,21 @@ fn connect() -> Option<(UnixStream, OwnedFd)> {
 impl Guard {
     /// Returns when the command has ended, with all descendants that have to. `None` only wakes the guard.
     fn supervise(&mut self, events: &Receiver<Option<Request>>) {
+        let mut linger_until = None;
         loop {
             let is_alone = self.reap();
             if is_alone || (self.code.is_some() && self.policy.allows_daemons && self.stop_at.is_none()) {
                 return;
             }
-            if self.code.is_some() && self.stop_at.is_none() {
+            let now = self.clock.now();
+            if self.code.is_some()
+                && self.stop_at.is_none()
+                && *linger_until.get_or_insert(now + self.policy.grace.min(LINGER_MAX)) <= now
+            {
                 let left = tree::describe(&tree::descendants(&[]));
                 self.stop(self.policy.grace);
                 self.notice(format!("the command has ended; ending what it has left running: {left}"));
             }
-            let now = self.clock.now();
             if self.deadline.terminate_at <= now {
                 self.deadline.terminate_at = Time::NEVER;
                 self.interrupt();

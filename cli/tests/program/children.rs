@@ -219,3 +219,11 @@ fn a_command_gets_the_standard_input_and_no_descriptor_of_the_guard() {
     let guarded = run(&mut command(&cluster, &["lock", "job", "--", "sh", "-c", script]));
     assert_eq!(String::from_utf8(guarded), String::from_utf8(run(Command::new("sh").args(["-c", script]))));
 }
+
+#[test]
+fn a_filter_of_the_output_finishes_after_the_command_has_ended() {
+    let (cluster, _) = one_member();
+    let script = "exec > >(read line; sleep 0.1; echo $line > log); echo last";
+    assert_eq!(outcome(&cluster, &["lock", "job", "--", "bash", "-c", script]), (0, String::new()));
+    assert_eq!(fs::read_to_string(cluster.root.path().join("log")).unwrap(), "last\n");
+}
