@@ -137,7 +137,8 @@ impl Holder<'_> {
     fn report_while_waiting(&mut self, report: Report, wait: Span) -> Result<(), Failure> {
         match report {
             Report::Waiting { behind } => {
-                if wait > Span::ZERO {
+                // Cron would send the line by mail, although nothing is wrong.
+                if wait > Span::ZERO && self.arguments.conflict_exit_code.is_none() {
                     notice(format_args!("waiting: {} is ahead", behind.escape_ascii()));
                 }
                 self.behind = Some(behind.to_vec());

@@ -190,6 +190,8 @@ fn a_lock_that_is_held_and_a_cluster_that_is_down_have_different_exit_codes() {
     assert_eq!(codes(&cluster, "15s"), [9; 3]);
     let quiet = outcome(&cluster, &["lock", "job", "--try", "--conflict-exit-code", "75", "--", "true"]);
     assert_eq!(quiet, (75, String::new()));
+    let quiet = outcome(&cluster, &["lock", "job", "--wait", "100ms", "--conflict-exit-code", "0", "--", "true"]);
+    assert_eq!(quiet, (0, String::new()));
     let mut waiter = Running::start(&cluster, &["lock", "job", "--wait", "3s", "--timeout", "200ms", "--", "true"]);
     waiter.wait_for_notice("waiting");
     cluster.kill(0);
