@@ -26,7 +26,10 @@ impl Period {
     /// Fails with [`Exit::False`] if the command has already succeeded within the period.
     pub fn begin(requests: Requests<'_>, name: &[u8], length: Span) -> Result<Self, Failure> {
         let key = [PREFIX, name].concat();
-        if let Some(record) = requests.get(&key)? {
+        // The record may come from a run with a longer period.
+        if let Some(record) = requests.get(&key)?
+            && (record.lease == LeaseId::NONE || requests.age(record.lease)?.is_some_and(|age| age < ttl(length)))
+        {
             let why = format!(
                 "not run: it has already succeeded in this period: {}\nto allow another run: ios delete {}",
                 super::printable(&record.value),

@@ -61,6 +61,18 @@ impl Requests<'_> {
         granted.map_err(Failure::of_preparation)
     }
 
+    /// The time since a lease was granted or refreshed, or `None` if it has ended.
+    pub fn age(self, lease: LeaseId) -> Result<Option<Span>, Failure> {
+        let age = self.execute(Operation::ShowLease { lease, keys: false }, |outcome| match outcome {
+            Outcome::Lease { ttl, left, .. } => Some(Span(ttl.0.saturating_sub(left.0))),
+            _ => None,
+        });
+        match age {
+            Err(failure) if failure.exit == Exit::False => Ok(None),
+            age => age.map(Some),
+        }
+    }
+
     /// Returns whether the lease still exists.
     pub fn refresh(self, lease: LeaseId) -> Result<bool, Failure> {
         self.execute(Operation::Refresh { leases: List::new(&encode_list(&[lease])) }, |outcome| match outcome {

@@ -219,6 +219,14 @@ fn a_job_runs_once_per_period_and_only_success_counts() {
 }
 
 #[test]
+fn a_shorter_period_applies_at_once() {
+    let (cluster, _) = one_member();
+    let code = |period| outcome(&cluster, &["lock", "job", "--once-per", period, "--", "true"]).0;
+    assert_eq!((code("7d"), code("1d")), (0, 3));
+    eventually("the shorter period is over", || code("200ms") == 0);
+}
+
+#[test]
 fn the_key_of_a_lock_names_its_holder_but_no_arguments() {
     let (cluster, _) = one_member();
     for claim in [&["lock", "job"][..], &["semaphore", "pool", "--permits", "2"]] {
