@@ -47,24 +47,33 @@ pub fn run(global: &Global, command: &ClaimCommand) -> Result<Exit, Failure> {
             let target = Target { value: describe_holder(run).into(), ..Target::semaphore(bytes(name), *permits) };
             hold(global, target, run, None)
         }
-        ClaimCommand::Register(arguments) => with_client(global, |client| register::run(global, client, arguments)),
+        // A registration has released its key by itself, so closing the client need not wait for the cluster.
+        ClaimCommand::Register(arguments) => {
+            with_client(global, CLOSE_TIMEOUT, |client| register::run(global, client, arguments))
+        }
         ClaimCommand::Leader { name, watch } => leader(global, name.as_bytes(), *watch),
     }
 }
 
 fn hold(global: &Global, target: Target, run: &Run, once_per: Option<Span>) -> Result<Exit, Failure> {
-    with_client(global, |client| match (hold::run(global, client, target, run, once_per), run.conflict_exit_code) {
-        (Err(Failure { exit: Exit::NotObtained | Exit::False, .. }), Some(code)) => Ok(code.into()),
-        (result, _) => result,
+    with_client(global, global.timeout, |client| {
+        match (hold::run(global, client, target, run, once_per), run.conflict_exit_code) {
+            (Err(Failure { exit: Exit::NotObtained | Exit::False, .. }), Some(code)) => Ok(code.into()),
+            (result, _) => result,
+        }
     })
 }
 
 /// Runs `body`, releases what the client still holds, and exits with the code that `body` has returned.
-fn with_client(global: &Global, body: impl FnOnce(&PipelinedClient) -> Result<i32, Failure>) -> Result<Exit, Failure> {
+fn with_client(
+    global: &Global,
+    close_timeout: Span,
+    body: impl FnOnce(&PipelinedClient) -> Result<i32, Failure>,
+) -> Result<Exit, Failure> {
     let client = client(global)?;
     let result = body(&client);
     let is_unreachable = matches!(result, Err(Failure { exit: Exit::Unreachable, .. }));
-    client.close(if is_unreachable { CLOSE_TIMEOUT } else { global.timeout });
+    client.close(if is_unreachable { CLOSE_TIMEOUT } else { close_timeout });
     match result? {
         0 => Ok(Exit::Ok),
         // The command's own code, which may be any number.

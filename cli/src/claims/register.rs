@@ -22,7 +22,7 @@ use runtime::{
 };
 use std::{
     os::unix::ffi::OsStrExt,
-    sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel},
+    sync::mpsc::{Receiver, RecvTimeoutError, Sender, TryRecvError, channel},
     thread,
 };
 
@@ -91,6 +91,8 @@ impl Registration<'_> {
             let begun = clock.now();
             next = begun + interval;
             match self.renew(requests) {
+                // The command has ended meanwhile.
+                _ if ended.try_recv() == Err(TryRecvError::Disconnected) => return,
                 Ok(has_written) => {
                     if last_error.take().is_some() || has_written {
                         notice(format_args!("{} is registered again", self.key.escape_ascii()));

@@ -41,6 +41,20 @@ fn a_registered_key_comes_back_while_the_command_runs_on() {
 }
 
 #[test]
+fn a_command_that_ends_during_an_outage_is_not_reported_to_run_on() {
+    let (mut cluster, _) = one_member();
+    // The command ends while the first renewal of the outage waits for its answer.
+    let script = "echo > started; until [ -e end ]; do sleep 0.02; done; sleep 0.8; exit 42";
+    let arguments = ["register", "web", "a", "--ttl", "2s", "--timeout", "4s", "--", "sh", "-c", script];
+    let mut service = Running::start(&cluster, &arguments);
+    wait_for_lines(&cluster, "started", 1);
+    cluster.kill(0);
+    std::fs::write(cluster.root.path().join("end"), "").unwrap();
+    assert_eq!(service.exit_code(), Some(42));
+    assert!(service.stderr().contains("the key may stay") && !service.stderr().contains("runs on"));
+}
+
+#[test]
 fn a_registration_leaves_the_keys_of_others_alone() {
     let (cluster, _) = one_member();
     let script = "echo > started; exec sleep 60";
