@@ -355,7 +355,7 @@ pub struct Watch {
     /// Watch only this key
     #[arg(long, value_name = "KEY", conflicts_with_all = ["prefix", "as_prefix"])]
     pub key: Option<OsString>,
-    /// Begin with the changes of this revision. By default, only changes after the start of the command count
+    /// Begin with the changes of this revision. By default, and with 0, only changes after the command's start count
     #[arg(long, visible_alias = "rev", value_name = "REVISION")]
     pub from: Option<u64>,
     /// Run this shell command at the start and after changes, in place of printing them. It runs once at a time;

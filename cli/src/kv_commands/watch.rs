@@ -30,12 +30,14 @@ pub fn run(connection: &mut Connection, global: &Global, arguments: &Arguments) 
         (Some(key), _) => Keys::One(key.as_bytes()),
         (None, prefix) => Keys::with_prefix(arguments.flag.always(prefix.as_ref())?, b"", &mut end),
     };
+    // As in etcd, revision 0 stands for the present.
+    let from = arguments.from.filter(|revision| *revision > 0).map(Revision);
     if let Some(command) = &arguments.exec {
-        return run_command(connection, keys, arguments.from.map(Revision), command);
+        return run_command(connection, keys, from, command);
     }
     signals::exit_on_stop()?;
-    let from = match arguments.from {
-        Some(revision) => check_ports(&endpoints(global)?).map(|()| Revision(revision))?,
+    let from = match from {
+        Some(revision) => check_ports(&endpoints(global)?).map(|()| revision)?,
         None => latest(connection, keys)?.next(),
     };
     begin(connection, Watch { previous: global.output == Some(Format::Json), ..Watch::new(keys) }, from);

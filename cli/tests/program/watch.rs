@@ -153,3 +153,12 @@ fn every_deletion_of_a_large_revision_has_its_previous_value() {
     }
     assert!(watching.line().contains("big/last"));
 }
+
+#[test]
+fn a_watch_from_revision_zero_begins_now_as_in_etcdctl() {
+    let (cluster, _) = one_member();
+    cluster.ios(&["put", "conf/a", "old"]);
+    let mut watching = Watching::start(&cluster, &["conf/", "--prefix", "--rev", "0"]);
+    cluster.ios(&["put", "conf/a", "new"]);
+    assert!(watching.line().ends_with("put conf/a, new"));
+}
