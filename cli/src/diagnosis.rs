@@ -219,6 +219,12 @@ fn silent(member: &Member, error: &str, all: &[Member]) -> Problem {
             return (what, addresses::unreachable(member));
         }
         let mut next = restart(member);
+        // A process that hangs may never handle SIGTERM. A service manager follows it with SIGKILL by itself.
+        for command in &mut next.commands {
+            if let Some(rest) = command.strip_prefix("kill ") {
+                *command = format!("kill -9 {rest}");
+            }
+        }
         next.text = format!("its port accepts connections, so it hangs or is overloaded; if that lasts, {}", next.text);
         return (what, next);
     }

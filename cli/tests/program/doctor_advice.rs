@@ -1,6 +1,7 @@
 //! Following the advice of `ios doctor` solves the problem: the tests run the commands that it prints, unchanged.
 
 use crate::fixture::{Cluster, IOS, Shell, SmallDisk, eventually, shell};
+use rustix::process::Signal;
 use std::{
     fs,
     net::{SocketAddr, TcpListener},
@@ -141,4 +142,15 @@ fn the_advice_of_the_doctor_ends_with_a_healthy_cluster() {
         advised.recover("a member with a wrong port is back");
         assert_eq!(advised.cluster.ios(&["put", key, "1"]), "OK\n");
     }
+}
+
+#[test]
+fn the_advice_about_a_member_that_hangs_ends_with_a_healthy_cluster() {
+    let mut advised = AdvisedCluster::new();
+    // The others have learned how it was started.
+    let id = (advised.cluster.leader() + 1) % 3;
+    advised.cluster.signal(id, Signal::STOP);
+    let finding = advised.finding(id, "ios serve");
+    advised.follow(&finding);
+    advised.recover("the member is back");
 }
