@@ -4,11 +4,12 @@ use super::{
     document::{ConfigError, Document, Section},
     values::{TomlValue, quoted},
 };
-use ios_core::{ids::NodeId, membership::Addresses, message};
-use std::{
-    collections::BTreeMap,
-    net::{Ipv6Addr, SocketAddr},
+use ios_core::{
+    ids::NodeId,
+    membership::Addresses,
+    message::{check_address, is_wildcard},
 };
+use std::collections::BTreeMap;
 use toml::de::DeValue;
 
 /// One member with its addresses, each as `host:port`.
@@ -146,35 +147,6 @@ pub fn addresses(members: &[Member]) -> BTreeMap<NodeId, Addresses> {
         (*id, Addresses { peer: told(Some(peer)), client: told(Some(client)), etcd: told(etcd.as_ref()) })
     };
     members.iter().map(of).collect()
-}
-
-pub fn is_wildcard(text: &str) -> bool {
-    text.parse().is_ok_and(|address: SocketAddr| address.ip().is_unspecified())
-}
-
-/// Checks that `text` has the form `host:port`.
-pub fn check_address(text: &str) -> Result<(), String> {
-    let refuse = |why: &str| Err(format!("\"{text}\" is not an address; {why}"));
-    if let Some((_, rest)) = text.split_once("://") {
-        let address = rest.split('/').next().filter(|address| !address.contains(' ') && address.contains(':'));
-        return refuse(&format!("write {} without a scheme", address.unwrap_or("host:port")));
-    }
-    let parts = text.rsplit_once(':').filter(|_| message::is_address(text));
-    let parts = parts.and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?)));
-    let is_name = |host: &str| host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
-    let is_number = |host: &str| host.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
-    match parts {
-        Some((_, 0)) => refuse("nobody can connect to port 0"),
-        _ if text.parse::<SocketAddr>().is_ok() => Ok(()),
-        // The name of an interface may follow an IPv6 address, which only the resolver understands.
-        Some((host, _)) if host.split_once('%').is_some_and(|(ip, _)| ip.parse::<Ipv6Addr>().is_ok()) => Ok(()),
-        Some((host, _)) if host.contains('.') && is_number(host) => {
-            refuse("an IPv4 address has four numbers up to 255")
-        }
-        Some((host, _)) if !host.is_empty() && is_name(host) => Ok(()),
-        Some((host, _)) if host.contains("::") => refuse("write an IPv6 address in brackets, such as \"[::1]:8090\""),
-        _ => refuse("write host:port, such as \"127.0.0.1:8090\""),
-    }
 }
 
 impl TomlValue for NodeId {

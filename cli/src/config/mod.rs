@@ -16,7 +16,8 @@ mod reference;
 mod values;
 
 pub use document::{ConfigError, Origin, ResolvedSetting};
-pub use members::{Listen, Member, check_address};
+pub use ios_core::message::check_address;
+pub use members::{Listen, Member};
 pub use values::Replace;
 
 use document::{Document, Section};
@@ -24,12 +25,13 @@ use ios_core::{
     configuration::{Configuration, ConfigurationDraft, ConfigurationError},
     ids::NodeId,
     membership::{Addresses, Roster},
+    message::is_wildcard,
     options::{self, Options},
     service::{Application, store::Store},
     time::Span,
 };
 use ios_gateway::Version;
-use members::{addresses, check_listen, is_wildcard, read_members};
+use members::{addresses, check_listen, read_members};
 use runtime::{disk::Persistence, etcd::tls::TlsFiles, server::ClientLimits};
 use std::{collections::BTreeMap, path::Path};
 use values::{ClientsMax, ClientsMemory, LeaseSetting, OptionalPath, StateMax, UnsafePersistence};

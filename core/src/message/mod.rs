@@ -4,10 +4,12 @@
 //! are generic over the payload: a [`Batch`](crate::batch::Batch) or [`Bytes`](bytes::Bytes) in memory, a length in an
 //! encoded header.
 
+mod address;
 mod client;
 mod peer;
 mod report;
 
+pub use address::{check_address, is_wildcard};
 pub use client::{
     ADDRESS_MAX, ANNOUNCEMENT, ClientRequest, ClientResponse, ClusterFacts, DurableSnapshot, Founded, InForce,
     ReadMode, Refusal, RequestKey, Voters, is_address,

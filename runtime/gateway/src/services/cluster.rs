@@ -13,7 +13,7 @@ use crate::{
 use ios_core::{
     ids::{NodeId, NodeSet},
     membership::{Addresses, Disk, Edit, Roster},
-    message::{ClientRequest, ClientResponse, Refusal, is_address},
+    message::{ClientRequest, ClientResponse, Refusal, check_address, is_wildcard},
 };
 
 pub async fn members(call: &Call, list: MemberListRequest) -> Result<MemberListResponse, Error> {
@@ -56,8 +56,13 @@ pub async fn remove(call: &Call, remove: MemberRemoveRequest) -> Result<MemberRe
 }
 
 pub async fn update(call: &Call, update: MemberUpdateRequest) -> Result<MemberUpdateResponse, Error> {
-    let addresses = Addresses { peer: Some(peer_address(&update.peer_ur_ls)?), ..Addresses::default() };
-    let id = voter(&roster(call).await?, update.id)?;
+    let (peer, roster) = (peer_address(&update.peer_ur_ls)?, roster(call).await?);
+    let id = voter(&roster, update.id)?;
+    let mut for_clients = roster.voters.values().flat_map(|disk| [&disk.addresses.client, &disk.addresses.etcd]);
+    if for_clients.any(|address| address.as_ref() == Some(&peer)) {
+        return Err(unfit(&peer, "a member serves clients there"));
+    }
+    let addresses = Addresses { peer: Some(peer), ..Addresses::default() };
     let roster = change(call, Edit { moves: [(id, addresses)].into(), ..Edit::default() }).await?;
     Ok(MemberUpdateResponse { header: header(call), members: listed(call, &roster) })
 }
@@ -113,7 +118,16 @@ fn peer_address(urls: &[String]) -> Result<String, Error> {
     let [url] = urls else { return Err(error::BAD_MEMBER_URLS) };
     let address = url.split_once("://").map(|(_, address)| address.trim_end_matches('/'));
     let has_port = |address: &&str| address.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
-    address.filter(has_port).filter(|address| is_address(address)).map(str::to_owned).ok_or(error::BAD_MEMBER_URLS)
+    let address = address.filter(has_port).ok_or(error::BAD_MEMBER_URLS)?;
+    check_address(address).map_err(|why| Error::with(Code::InvalidArgument, why))?;
+    if is_wildcard(address) {
+        return Err(unfit(address, "a member can listen on it, but nobody can connect to it"));
+    }
+    Ok(address.to_owned())
+}
+
+fn unfit(address: &str, why: &str) -> Error {
+    Error::with(Code::InvalidArgument, format!("{address} cannot be a peer address: {why}"))
 }
 
 /// The error for a member that is to be added before it runs.

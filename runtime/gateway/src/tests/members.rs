@@ -98,6 +98,17 @@ fn members_are_promoted_moved_and_removed_by_their_ids() {
     };
     assert_eq!(update("http://h9:1").unwrap(), "http://h9:1");
     assert_eq!(update("http://h1:1"), failure(9, "n0 and n1 would both have the address h1:1"));
+    for (url, why) in [
+        ("http://0.0.0.0:1", "nobody can connect to it"),
+        ("http://h9:0", "port 0"),
+        ("http://:1", "write host:port"),
+        ("http://999.1.1.1:1", "four numbers up to 255"),
+        ("http://user:secret@h9:1", "write host:port"),
+        ("http://h0:2379", "serves clients there"),
+    ] {
+        let (code, text) = update(url).unwrap_err();
+        assert!(code == 3 && text.contains(why), "{url}: {text}");
+    }
     let mut remove = |id| {
         let removed = world.call("/etcdserverpb.Cluster/MemberRemove", &MemberRemoveRequest { id });
         removed.map(|removed: MemberRemoveResponse| ids(&removed.members))
