@@ -45,6 +45,23 @@ fn a_lock_excludes_others_and_its_condition_fails_after_it() {
 }
 
 #[test]
+fn a_short_limit_obtains_a_free_lock_and_leaves_the_queue_of_one_that_is_held() {
+    let (_cluster, store) = one_member();
+    let attempt = || store.lock(b"job").ttl(Span::secs(600)).within(Span::ZERO).acquire();
+    let _held = attempt().unwrap();
+    assert!(matches!(attempt(), Err(StoreError::NotObtained(why)) if why.contains("is ahead")));
+    eventually("only the holder is left", || store.range(b"job/").count().unwrap() == 1);
+}
+
+#[test]
+fn a_key_without_a_lease_is_no_leader() {
+    let (_cluster, store) = one_member();
+    store.put(b"deploy/version", b"7").unwrap();
+    let leader = store.election(b"deploy").leader();
+    assert!(matches!(&leader, Err(StoreError::NotObtained(why)) if why.contains("has no lease")), "{leader:?}");
+}
+
+#[test]
 fn a_lock_is_first_in_doubt_and_then_lost_when_the_cluster_does_not_answer() {
     let (mut cluster, store) = one_member();
     let lock = store.lock(b"job").ttl(Span::secs(2)).acquire().unwrap();

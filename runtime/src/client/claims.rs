@@ -42,7 +42,9 @@ pub struct Lock<'a> {
     client: &'a PipelinedClient,
     target: Target,
     ttl: Span,
-    within: Option<Span>,
+    within: Span,
+    /// The time that the cluster has to answer, however short `within` is.
+    timeout: Span,
 }
 
 /// An election of a [`Store`]: a lock whose holder, the leader, publishes a value.
@@ -96,8 +98,8 @@ pub struct Leaders {
 }
 
 impl Lock<'_> {
-    pub(super) fn new(client: &PipelinedClient, target: Target) -> Lock<'_> {
-        Lock { client, target, ttl: TTL, within: None }
+    pub(super) fn new(client: &PipelinedClient, target: Target, timeout: Span) -> Lock<'_> {
+        Lock { client, target, ttl: TTL, within: Span::FOREVER, timeout }
     }
 
     /// Sets how long a client that disappears keeps the lock. The default is 10 seconds, the shortest time 100 ms.
@@ -105,14 +107,15 @@ impl Lock<'_> {
         Self { ttl, ..self }
     }
 
-    /// Gives up after this time. Without it, [`Lock::acquire`] waits as long as it takes.
+    /// Waits at most this long for other holders, and not at all with [`Span::ZERO`]. The cluster still has the store's
+    /// timeout to answer. Without it, [`Lock::acquire`] waits as long as it takes.
     pub fn within(self, limit: Span) -> Self {
-        Self { within: Some(limit), ..self }
+        Self { within: limit, ..self }
     }
 
     /// Waits until the lock is held. Clients get it in the order in which they have asked.
     pub fn acquire(self) -> Result<LockGuard, StoreError> {
-        let (lease, holding) = Lease::claim(self.client, Some(self.target), self.ttl, self.within)?;
+        let (lease, holding) = Lease::claim(self.client, Some(self.target), self.ttl, self.within, self.timeout)?;
         Ok(LockGuard { lease, fence: holding.fence.expect("a claim with a target has a fence") })
     }
 }
@@ -128,7 +131,7 @@ impl<'a> Election<'a> {
         Self { lock: self.lock.ttl(ttl), ..self }
     }
 
-    /// [`Election::campaign`] gives up after this time. Without it, a candidate waits as long as it takes.
+    /// Limits the wait of [`Election::campaign`], as [`Lock::within`] does for a lock.
     #[must_use]
     pub fn within(self, limit: Span) -> Self {
         Self { lock: self.lock.within(limit), ..self }
@@ -143,7 +146,7 @@ impl<'a> Election<'a> {
         Ok(Leadership { lock, published })
     }
 
-    /// The current leader, if there is one.
+    /// The current leader, if there is one. If the name holds other data, the error is that of [`Election::campaign`].
     pub fn leader(&self) -> Result<Option<Leader>, StoreError> {
         self.store.leader(&self.lock.target.name)
     }
@@ -162,21 +165,32 @@ impl Lease {
         client: &PipelinedClient,
         target: Option<Target>,
         ttl: Span,
-        within: Option<Span>,
+        within: Span,
+        timeout: Span,
     ) -> Result<(Self, Holding), StoreError> {
-        let monitor = Arc::<Monitor>::default();
+        let (monitor, mut clock) = (Arc::<Monitor>::default(), Clock::default());
+        let limit = clock.now() + within;
         let recipe = monitor.run(client, |now, seed| {
-            let give_up = within.map_or(Time::NEVER, |limit| now + limit);
-            Claim::new(ClaimOptions { target, ttl, give_up }, seed)
+            Claim::new(ClaimOptions { target, ttl, give_up: now + within.max(timeout) }, seed)
         })?;
-        let progress = monitor.wait_for(|progress| progress.holding.is_some() || progress.end.is_some());
+        let is_decided =
+            |progress: &Progress| progress.holding.is_some() || progress.end.is_some() || progress.is_finished;
+        // Only the cluster can say that others hold it, so the limit counts only after that answer.
+        let progress = monitor.wait_for(|progress| is_decided(progress) || progress.is_queued);
+        let waited = monitor.changed.wait_timeout_while(progress, until(clock.now(), limit), |it| !is_decided(it));
+        let progress = waited.unwrap_or_else(PoisonError::into_inner).0;
         match &progress.holding {
             Some(holding) => {
                 let (id, holding) = (holding.lease, holding.clone());
                 drop(progress);
                 Ok((Self { recipe, monitor, id }, holding))
             }
-            None => Err(progress.why_not_obtained()),
+            None => {
+                let error = progress.why_not_obtained();
+                drop(progress);
+                recipe.input(RecipeInput::Release);
+                Err(error)
+            }
         }
     }
 
@@ -318,6 +332,8 @@ struct Progress {
     /// Set while a claim is held.
     holding: Option<Holding>,
     is_in_doubt: bool,
+    /// A claim has found others ahead of it.
+    is_queued: bool,
     /// What a claim has last waited for, as a sentence.
     waits_for: String,
     /// The revision of the last published value, or the reason why it was refused.
@@ -370,7 +386,9 @@ impl Drop for Reporter {
 impl Progress {
     fn report(&mut self, report: Report) {
         match report {
-            Report::Waiting { behind } => self.waits_for = format!("\"{}\" is ahead", behind.escape_ascii()),
+            Report::Waiting { behind } => {
+                (self.is_queued, self.waits_for) = (true, format!("\"{}\" is ahead", behind.escape_ascii()));
+            }
             Report::Repeating { why } => self.waits_for = why,
             Report::Held(holding) => (self.holding, self.is_in_doubt) = (Some(holding), false),
             Report::InDoubt(holding) => (self.holding, self.is_in_doubt) = (Some(holding), true),
@@ -394,6 +412,7 @@ impl Progress {
             Some(End::Failed(why)) => why.clone(),
             Some(End::GivenUp) if self.waits_for.is_empty() => "the cluster did not answer in time".to_owned(),
             Some(End::GivenUp) => format!("not in time: {}", self.waits_for),
+            None if !self.is_finished => format!("not in time: {}", self.waits_for),
             _ => return StoreError::Ended(io::Error::new(io::ErrorKind::BrokenPipe, "the client has ended")),
         })
     }

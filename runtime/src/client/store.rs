@@ -6,7 +6,7 @@ use bytes::Bytes;
 use ios_core::{
     client::{
         Outcome, WhyNotDone, WhyUnknown,
-        recipes::{Fence, Leader, Target},
+        recipes::{Leader, Target},
     },
     ids::{LeaseId, Revision},
     service::{
@@ -239,12 +239,12 @@ impl Store {
     /// Creates a lease and refreshes it until the result is dropped. The shortest time to live is 100 ms. A client that
     /// disappears leaves the lease, and its keys, for this long.
     pub fn keep_lease(&self, ttl: Span) -> Result<Lease, StoreError> {
-        Lease::claim(&self.client, None, ttl, Some(self.timeout)).map(|(lease, _)| lease)
+        Lease::claim(&self.client, None, ttl, self.timeout, self.timeout).map(|(lease, _)| lease)
     }
 
     /// The lock with this name. `ios lock` and `etcdctl lock` take the same locks.
     pub fn lock(&self, name: &[u8]) -> Lock<'_> {
-        Lock::new(&self.client, Target::lock(name.to_vec()))
+        Lock::new(&self.client, Target::lock(name.to_vec()), self.timeout)
     }
 
     /// A lock that several clients, as many as there are permits, hold at a time. All must give the same number.
@@ -252,7 +252,7 @@ impl Store {
     /// # Panics
     /// [`Lock::acquire`] panics unless there are from 1 to 1000 permits.
     pub fn semaphore(&self, name: &[u8], permits: u32) -> Lock<'_> {
-        Lock::new(&self.client, Target::semaphore(name.to_vec(), permits))
+        Lock::new(&self.client, Target::semaphore(name.to_vec(), permits), self.timeout)
     }
 
     /// The election with this name. `ios elect` and `etcdctl elect` take part in the same elections.
@@ -266,12 +266,10 @@ impl Store {
         let order = Order { by: By::Created, descending: false };
         let first = Range { order, limit: 1, ..Range::new(Keys::with_prefix(&prefix, b"", &mut end)) };
         self.one(Operation::Range(first), |_, answer| match answer {
-            Answer::Found(found) => Some(found.first().map(|pair| Leader {
-                fence: Fence { key: Bytes::copy_from_slice(pair.key), token: pair.marks.created },
-                value: Bytes::copy_from_slice(pair.value),
-            })),
+            Answer::Found(found) => Some(found.first().map(|pair| Leader::of(name, &pair)).transpose()),
             _ => None,
-        })
+        })?
+        .map_err(StoreError::NotObtained)
     }
 
     /// Forgets all states before a revision. They can no longer be read.

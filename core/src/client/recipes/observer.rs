@@ -10,10 +10,13 @@ use super::{
 };
 use crate::{
     ids::{LeaseId, Revision},
-    service::store::{self, By, Keys, Operation, Order, Range, Watch, codec::encode_list},
+    service::store::{self, By, Keys, Operation, Order, Pair, Range, Watch, codec::encode_list},
     time::Time,
 };
-use alloc::{string::ToString, vec::Vec};
+use alloc::{
+    string::{String, ToString},
+    vec::Vec,
+};
 use bytes::Bytes;
 
 /// The holder of a lock or the leader of an election.
@@ -21,6 +24,17 @@ use bytes::Bytes;
 pub struct Leader {
     pub fence: Fence,
     pub value: Bytes,
+}
+
+impl Leader {
+    /// The leader of the election `name` whose oldest key is `pair`. A key without a lease is other data, and an error.
+    pub fn of(name: &[u8], pair: &Pair<'_>) -> Result<Self, String> {
+        if pair.marks.lease == LeaseId::NONE {
+            return Err(name_in_use(name, pair.key));
+        }
+        let fence = Fence { key: Bytes::copy_from_slice(pair.key), token: pair.marks.created };
+        Ok(Self { fence, value: Bytes::copy_from_slice(pair.value) })
+    }
 }
 
 /// Follows one election. It sends [`Report::Leader`] after the first read, and after each change.
@@ -59,15 +73,11 @@ impl Observer {
         let failure = match answer {
             Answer::Failed { .. } => return,
             Answer::Done(revision, store::Outcome::Found(found)) => {
-                if let Some(pair) = found.first().filter(|pair| pair.marks.lease == LeaseId::NONE) {
-                    let name = &self.prefix[..self.prefix.len() - 1];
-                    return self.end(turn, End::Failed(name_in_use(name, pair.key)));
+                let name = &self.prefix[..self.prefix.len() - 1];
+                match found.first().map(|pair| Leader::of(name, &pair)).transpose() {
+                    Ok(leader) => return self.read(turn, leader, revision.next()),
+                    Err(why) => why,
                 }
-                let leader = found.first().map(|pair| Leader {
-                    fence: Fence { key: Bytes::copy_from_slice(pair.key), token: pair.marks.created },
-                    value: Bytes::copy_from_slice(pair.value),
-                });
-                return self.read(turn, leader, revision.next());
             }
             Answer::Done(..) => unexpected(),
             Answer::Refused(problem) => problem.to_string(),
