@@ -24,7 +24,7 @@ const RETRY_EVERY: Duration = Duration::from_millis(100);
 const CATCH_UP_EVERY: Duration = Duration::from_millis(10);
 /// Pause between two checks of `--wait`. Each of them commits twice.
 const WAIT_EVERY: Duration = Duration::from_millis(250);
-/// The last check of `--wait` gets at least this long, so that it does not blame members for its own haste.
+/// A test commit and the last check of `--wait` get at least this long, so that members are not blamed for haste.
 const CHECK_MIN: Span = Span::secs(1);
 
 /// With `wait`, checks again until all is well or that time is over, and prints the last result.
@@ -91,8 +91,9 @@ impl ClusterHealth {
         let deadline = clock.now() + global.timeout;
         loop {
             let members = ask_all(global)?;
+            // A member that hangs may have used up the time.
             let left = deadline.since(clock.now());
-            let commit = commit(&members, left.max(Span::millis(1)));
+            let commit = commit(&members, left.max(global.timeout.min(CHECK_MIN)));
             if commit.is_ok() && statuses(&members).any(|status| status.leader.is_none()) {
                 // The reports are older than the commit, and may be from the last moment of an election.
                 return Ok(Self { members: ask_all(global)?, commit });

@@ -147,10 +147,12 @@ fn the_advice_of_the_doctor_ends_with_a_healthy_cluster() {
 #[test]
 fn the_advice_about_a_member_that_hangs_ends_with_a_healthy_cluster() {
     let mut advised = AdvisedCluster::new();
-    // The others have learned how it was started.
     let id = (advised.cluster.leader() + 1) % 3;
     advised.cluster.signal(id, Signal::STOP);
-    let finding = advised.finding(id, "ios serve");
+    // The wait for its report leaves time for a commit, so the others are not blamed.
+    let health = || advised.cluster.command(&["health", "--timeout", "1s"]).output().unwrap().status.code();
+    eventually("only one member is unhealthy", || (0..3).all(|_| health() == Some(8)));
+    let finding = advised.finding(id, "it hangs or is overloaded");
     advised.follow(&finding);
     advised.recover("the member is back");
 }
