@@ -1,7 +1,10 @@
 //! Backups on disk: their series, and reading with a check of every byte.
 
 use super::target::{Target, Writer, directory_of};
-use crate::exit::{Exit, Failure};
+use crate::{
+    exit::{Exit, Failure},
+    output::notice,
+};
 use ios_core::{
     configuration::{Configuration, ConfigurationDraft, ConfigurationHistory},
     ids::{ClusterId, LeaseId, NodeId},
@@ -89,8 +92,9 @@ pub(super) fn is_of_series(path: &Path, name: &str) -> bool {
     })
 }
 
-/// Deletes the oldest backups of a series, so that `keep` are left.
-pub fn delete_oldest(path: &Path, keep: usize) -> Result<(), Failure> {
+/// Deletes the oldest backups of a series, so that `keep` are left up to `written`, which is the new one. Files with a
+/// later date do not count: a wrong clock must not make the new backup look like the oldest.
+pub fn delete_oldest(path: &Path, written: &Path, keep: usize) -> Result<(), Failure> {
     let directory = directory_of(path);
     let entries = fs::read_dir(directory).and_then(Iterator::collect::<io::Result<Vec<_>>>);
     let entries = entries.map_err(failed("read", directory))?;
@@ -100,6 +104,10 @@ pub fn delete_oldest(path: &Path, keep: usize) -> Result<(), Failure> {
         .filter(|n| is_of_series(path, n))
         .collect();
     names.sort_unstable();
+    let end = names.partition_point(|name| Some(name.as_ref()) <= written.file_name());
+    if let Some(later) = names.split_off(end).last() {
+        notice(format_args!("warning: {later} has a later date than the new backup, and stays. Check the clock"));
+    }
     let surplus = names.len().saturating_sub(keep);
     names[..surplus].iter().try_for_each(|name| {
         let old = directory.join(name);
@@ -221,9 +229,9 @@ mod tests {
         let others = ["all.ios", "all-20251222T134006Z.io", "all-20251222T13400Z.ios", "x-20251222T134006Z.ios"];
         let others = others.map(|name| root.path().join(name));
         series.iter().chain(&others).for_each(|file| fs::write(file, b"").unwrap());
-        delete_oldest(&path, 5).unwrap();
+        delete_oldest(&path, &series[2], 5).unwrap();
         assert!(series.iter().all(|file| file.exists()));
-        delete_oldest(&path, 2).unwrap();
+        delete_oldest(&path, &series[2], 2).unwrap();
         assert_eq!(series.each_ref().map(|file| file.exists()), [true, false, true, false]);
         assert!(others.iter().all(|file| file.exists()));
     }

@@ -96,7 +96,7 @@ fn take(global: &Global, arguments: &Backup, path: &Path) -> Result<(), Failure>
     let target = Target::of(path)?;
     let (head, bytes) = copy(global, arguments.stale, &target)?;
     if let Some(keep) = arguments.keep {
-        delete_oldest(series, keep as usize)?;
+        delete_oldest(series, path, keep as usize)?;
     }
     let Head { cluster, member, revision, .. } = &head;
     target.print(&match global.output.unwrap_or(Format::Simple) {

@@ -338,6 +338,19 @@ fn a_series_of_backups_keeps_the_newest_ones() {
     assert!(names().len() == 1 && names()[0] >= last, "{:?}", names());
 }
 
+#[test]
+fn a_new_backup_is_kept_although_others_have_later_dates() {
+    let cluster = Cluster::start(1, "");
+    cluster.leader();
+    cluster.ios(&["put", "a", "1"]);
+    let (output, exit) = shell(
+        &cluster,
+        "mkdir series; cd series; touch b-20010101T000000Z b-29990101T000000Z; IOS backup b --keep 1; \
+         test ! -e b-20010101T000000Z; test -e b-29990101T000000Z; IOS backup inspect b-20*",
+    );
+    assert!(exit == 0 && output.contains("b-29990101T000000Z has a later date"), "{output}");
+}
+
 fn names(directory: &Path) -> Vec<String> {
     fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect()
 }
