@@ -394,4 +394,8 @@ fn after_the_way_back_etcd_has_all_keys_and_leases_at_higher_revisions() {
     assert!(written["header"]["revision"].as_u64().unwrap() > last);
     let resumed = etcd.ask(&["watch", "new", "--rev", &(last + 1).to_string()]);
     assert!(resumed.contains("compacted"), "{resumed}");
+
+    // Another way back must not add the whole revision again. After a restore, that would soon exceed 2^53.
+    let again: serde_json::Value = serde_json::from_str(&run(&format!("{export} -o json"))).unwrap();
+    assert!(again["bump_revision"].as_u64().unwrap() < last / 100, "{again}");
 }

@@ -9,7 +9,7 @@ use super::{
     stream,
 };
 use crate::{
-    arguments::Global,
+    arguments::{Format, Global},
     connection::Connection,
     exit::{Exit, Failure},
     kv_commands::{
@@ -29,6 +29,7 @@ use ios_gateway::messages::{
     etcdserverpb::{DeleteRangeRequest, LeaseGrantRequest, PutRequest},
     mvccpb::KeyValue,
 };
+use serde_json::json;
 use std::collections::{BTreeSet, VecDeque};
 
 /// Revisions of etcd continue so far above the last one that was copied. Ios still counts while its leases end.
@@ -49,15 +50,22 @@ pub fn export(
                    --replace";
         return Err(Failure::new(Exit::NotDone, why));
     }
-    let Compared { revision, keys, .. } = Export { connection, etcd }.copy().map_err(|stop| {
+    let mut export = Export { connection, etcd };
+    let Compared { revision, keys, .. } = export.copy().map_err(|stop| {
         let Failure { exit, message, .. } = stop.failure();
         Failure::new(exit, format!("{message}; to go on from here, repeat the command with --replace"))
     })?;
-    line(format_args!(
-        "both stores have the same {keys} keys, as of revision {revision} of Ios\n\
-         before programs use etcd, restore it from its own snapshot with: --bump-revision {} --mark-compacted",
-        revision.0 + MARGIN
-    ))?;
+    // etcdutl adds the number to the revision of etcd, which is high already after an earlier way back.
+    let bump = revision.0.saturating_sub(export.etcd.revision().map_err(failure)?.cast_unsigned()) + MARGIN;
+    match global.output.unwrap_or(Format::Simple) {
+        Format::Json => {
+            line(json!({"operation": "export", "keys": keys, "revision": revision.0, "bump_revision": bump}))?;
+        }
+        Format::Simple | Format::Table | Format::Wide => line(format_args!(
+            "both stores have the same {keys} keys, as of revision {revision} of Ios\n\
+             before programs use etcd, restore it from its own snapshot with: --bump-revision {bump} --mark-compacted"
+        ))?,
+    }
     Ok(Exit::Ok)
 }
 
