@@ -14,7 +14,7 @@ use ios_core::{
     time::Span,
 };
 use runtime::{
-    client::{BlockingClient, WRONG_PORT, ask},
+    client::{BlockingClient, OTHER_CLUSTER, WRONG_PORT, ask},
     names,
 };
 use std::{
@@ -109,8 +109,9 @@ pub struct Connection {
     options: ClientOptions,
     read: ReadMode,
     timeout: Span,
-    /// The given endpoints, until one of them has answered or they were checked for wrong ports.
-    unchecked: Option<Vec<String>>,
+    endpoints: Vec<String>,
+    /// Whether one of the endpoints has answered, or they were checked for wrong ports.
+    is_checked: bool,
 }
 
 pub struct Answer {
@@ -130,7 +131,8 @@ impl Connection {
             options: client_options(global),
             read: global.read.unwrap_or_default(),
             timeout: global.timeout,
-            unchecked: Some(endpoints),
+            endpoints,
+            is_checked: false,
         })
     }
 
@@ -162,24 +164,31 @@ impl Connection {
                 None => self.client.turn(None).map_err(|error| Failure::system("wait for an answer", error))?,
             }
             let has_wrong_port = self.client.troubles().any(|(_, trouble)| trouble.starts_with(WRONG_PORT));
-            if let Some(endpoints) = self.unchecked.take_if(|_| has_wrong_port)
-                && let Err(failure) = check_ports(&endpoints)
+            if has_wrong_port
+                && !std::mem::replace(&mut self.is_checked, true)
+                && let Err(failure) = check_ports(&self.endpoints)
             {
                 // The operation must not be sent later, when the interactive client goes on.
-                self.client = BlockingClient::new(&endpoints, self.options.clone())
+                self.client = BlockingClient::new(&self.endpoints, self.options.clone())
                     .map_err(|error| Failure::system("create a client", error))?;
-                self.unchecked = Some(endpoints);
+                self.is_checked = false;
                 return Err(failure);
             }
         };
         match outcome {
             Outcome::Done { revision, reply } => {
-                self.unchecked = None;
+                self.is_checked = true;
                 Ok(Answer { revision, reply })
             }
             Outcome::NotDone { why } => Err(self.with_troubles(Failure::not_done(&why))),
             Outcome::Unknown { why } => Err(self.with_troubles(Failure::unknown(&why))),
         }
+    }
+
+    /// Whether all given endpoints fail, and another cluster answers at one of them, as after a restore.
+    pub fn seems_replaced(&self) -> bool {
+        self.client.troubles().any(|(_, trouble)| trouble.starts_with(OTHER_CLUSTER))
+            && self.endpoints.iter().all(|endpoint| self.client.troubles().any(|(address, _)| address == endpoint))
     }
 
     /// Ends the session. Errors do not matter, because an unused session expires.

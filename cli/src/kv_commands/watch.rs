@@ -97,7 +97,15 @@ fn next(connection: &mut Connection, timeout: Option<Span>) -> Result<Result<Byt
         Some(Watched::Events { payload, .. }) => Ok(payload),
         Some(Watched::Ended { why: WatchEnd::Refused(refusal), .. }) => Err(refusal),
         Some(Watched::Ended { why: WatchEnd::Closed, .. }) => unreachable!("the client is open"),
-        None => Ok(Bytes::new()),
+        None => {
+            // A watch waits for ever for its own cluster. A read shows whether that answers at other addresses.
+            if connection.seems_replaced()
+                && let Err(failure @ Failure { exit: Exit::Unreachable, .. }) = latest(connection, Keys::ALL)
+            {
+                return Err(failure);
+            }
+            Ok(Bytes::new())
+        }
     })
 }
 

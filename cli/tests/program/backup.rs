@@ -1,6 +1,7 @@
 //! `ios backup` and `ios restore` with real members and files.
 
 use crate::{
+    claims::Running,
     fixture::{Cluster, IOS, assert_success, clean, eventually},
     readme::{lines, transcript},
 };
@@ -89,6 +90,26 @@ fn a_new_cluster_continues_above_everything_that_the_old_one_has_given_out() {
     assert!(first > last + (1 << 32) && first < 1 << 53, "{first}");
     let clusters = [&old, &new].map(|cluster| cluster.status(0).unwrap().cluster.unwrap());
     assert_ne!(clusters[0], clusters[1]);
+}
+
+#[test]
+fn a_watch_ends_when_a_restored_cluster_takes_the_place_of_its_own() {
+    let mut cluster = Cluster::start(3, "");
+    cluster.leader();
+    cluster.ios(&["put", "a", "1"]);
+    let file = back_up(&cluster, &[]);
+    let mut watches = [&["watch", "a"][..], &["watch", "a", "--exec", "true"]].map(|it| Running::start(&cluster, it));
+    watches.iter().for_each(|watch| watch.wait_for_notice("watching from"));
+    (0..3).for_each(|id| cluster.kill(id));
+    for id in 0..3 {
+        fs::remove_dir_all(cluster.data(id)).unwrap();
+        assert_eq!(restore(&cluster, id, &file, &[]).2, 0);
+        cluster.start_member(id);
+    }
+    for watch in &mut watches {
+        assert_eq!(watch.exit_code(), Some(6));
+        assert!(watch.stderr().contains("until it is started anew"));
+    }
 }
 
 fn grant(cluster: &Cluster) -> String {

@@ -32,7 +32,9 @@ pub use ios_core::{
     client::recipes::{Fence, Leader},
     service::store::{Compare, Operation, Transaction},
 };
-pub use one_shot::{AskError, WRONG_PORT, ask, ask_member, ask_report, ask_status, connect, find_cluster};
+pub use one_shot::{
+    AskError, OTHER_CLUSTER, WRONG_PORT, ask, ask_member, ask_report, ask_status, connect, find_cluster,
+};
 pub use pipeline::{Completion, Pipeline, PipelineOptions, Watched};
 pub use reconfigure::{ChangeError, Changed, Operator};
 pub use snapshot_copy::SnapshotCopy;

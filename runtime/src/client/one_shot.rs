@@ -24,6 +24,8 @@ const FIND_WITHIN: Span = Span::secs(1);
 
 /// The beginning of every error about a port at which something else than a member's port for clients answers.
 pub const WRONG_PORT: &str = "not a client port of Ios";
+/// The beginning of the error for an address at which a member of another cluster answers.
+pub const OTHER_CLUSTER: &str = "it belongs to another cluster";
 
 /// Asks a node for its status.
 pub fn ask_status(address: impl Into<Address>, timeout: Span) -> io::Result<Status> {
@@ -96,7 +98,7 @@ impl Connection {
         match connection.ask(&ClientRequest::Members { tag: 0 })? {
             ClientResponse::Members { cluster: Some(its), .. } if its.id == cluster => Ok(connection),
             ClientResponse::Members { cluster: Some(its), .. } => {
-                Err(io::Error::other(format!("it belongs to another cluster, {}", its.id)))
+                Err(io::Error::other(format!("{OTHER_CLUSTER}, {}", its.id)))
             }
             _ => Err(io::Error::other("it belongs to no cluster yet")),
         }

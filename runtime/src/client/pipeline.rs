@@ -18,7 +18,12 @@
 //! The pipeline has no thread of its own. [`Pipeline::turn`] sends submitted requests, waits, and collects outcomes. So
 //! a batch of answers takes one read, and the requests that follow it one write.
 
-use super::{inputs::Inputs, one_shot::unreadable, routes::Routes, shared_connection::SharedConnection};
+use super::{
+    inputs::Inputs,
+    one_shot::{OTHER_CLUSTER, unreadable},
+    routes::Routes,
+    shared_connection::SharedConnection,
+};
 use crate::{
     clock::Clock,
     links::{
@@ -414,7 +419,7 @@ impl Pipeline {
             ClientOutput::Note(ClientNote::OtherCluster { endpoint, cluster }) => {
                 let address = self.lanes[lane].addresses[endpoint.0].clone();
                 tracing::debug!(lane, address, %cluster, "a member of another cluster answers");
-                self.troubles.insert(address, format!("it belongs to another cluster, {cluster}"));
+                self.troubles.insert(address, format!("{OTHER_CLUSTER}, {cluster}"));
             }
             ClientOutput::Note(note @ (ClientNote::GaveUpSession { .. } | ClientNote::Registered { .. })) => {
                 tracing::debug!(lane, ?note);
