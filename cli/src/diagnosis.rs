@@ -354,7 +354,7 @@ fn clock_off(subject: &Subject<'_>) -> Option<Problem> {
     let off = subject.member.ahead_ns - all[(all.len() - 1) / 2];
     let apart = Span(off.unsigned_abs());
     let what = || format!("its clock is {} {}", format_span(apart), if off > 0 { "ahead" } else { "behind" });
-    let next = "set up NTP there, so that logs can be compared; data is not at risk";
+    let next = "set up NTP there: logs are hard to compare, and a restore takes its first revision from the clock";
     (apart.0 > CLOCKS_APART_MAX.0 + subject.member.took.0).then(|| (what(), next.into()))
 }
 
