@@ -30,6 +30,7 @@ groups:
           runbook: docs/runbook.md#disk-permission-denied
       - alert: IosDiskStalled
         expr: ios_condition{name="disk-stalled"} == 1
+        for: 30s
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }}: the disk hangs"
