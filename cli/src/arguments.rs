@@ -112,6 +112,11 @@ impl Arguments {
         let matches = command.try_get_matches_from_mut(line);
         let matches = matches.map_err(|error| spellings::with_advice(&Self::command(), line, error))?;
         let mut arguments = Self::from_arg_matches(&matches)?;
+        // Endpoints take precedence over the file, but a variable must not override an option.
+        let source = |option| matches.value_source(option);
+        if source("config") == Some(ValueSource::CommandLine) && source("endpoints") == Some(ValueSource::EnvVariable) {
+            arguments.global.endpoints.clear();
+        }
         let Some(format) = named_format(line, &matches) else { return Ok(arguments) };
         arguments.global.output = Some(format);
         let why = match &arguments.command {
@@ -173,7 +178,7 @@ fn without_empty_variable(argument: Arg) -> Arg {
 #[command(next_help_heading = GLOBAL)]
 pub struct Global {
     /// Read the cluster's members and settings from this file. Without it, commands connect to the members on the
-    /// default ports of this machine
+    /// default ports of this machine. On the command line, it overrides IOS_ENDPOINTS
     #[arg(long, global = true, value_name = "FILE", env = "IOS_CONFIG")]
     pub config: Option<PathBuf>,
     /// Connect to these members instead of those in the configuration file. One is enough: it knows the others
@@ -198,6 +203,18 @@ pub struct Global {
     /// Log at this level: error, warn, info, debug, trace, or a filter such as runtime=debug
     #[arg(long, global = true, value_name = "LEVEL", env = "IOS_LOG")]
     pub log: Option<String>,
+}
+
+impl Global {
+    /// The variables for a user's command. If the environment names a cluster, an option may have overridden that, and
+    /// an `ios` in the command must not use another cluster than this process. An empty variable counts as unset.
+    pub fn cluster_variables(&self) -> Vec<(&'static str, OsString)> {
+        let config = self.config.as_ref().map(|path| std::path::absolute(path).unwrap_or_else(|_| path.clone()));
+        let all =
+            [("IOS_CONFIG", config.unwrap_or_default().into()), ("IOS_ENDPOINTS", self.endpoints.join(",").into())];
+        let set = variables();
+        if all.iter().any(|(name, _)| set.iter().any(|it| it == name)) { all.into() } else { Vec::new() }
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]

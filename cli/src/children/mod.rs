@@ -15,7 +15,10 @@ mod guard;
 pub mod program;
 mod tree;
 
-use crate::exit::{Exit, Failure};
+use crate::{
+    arguments::Global,
+    exit::{Exit, Failure},
+};
 use clap::Subcommand;
 use ios_core::time::{Span, Time};
 use rustix::{
@@ -125,10 +128,11 @@ pub struct Launcher {
     command: Vec<OsString>,
     policy: Policy,
     directory: Option<PathBuf>,
+    cluster_variables: Vec<(&'static str, OsString)>,
 }
 
 impl Launcher {
-    pub fn new(command: &[OsString], policy: Policy) -> Result<Self, Failure> {
+    pub fn new(global: &Global, command: &[OsString], policy: Policy) -> Result<Self, Failure> {
         program::check(&command[0])?;
         tree::check()?;
         if !policy.allows_daemons {
@@ -137,7 +141,12 @@ impl Launcher {
         // While SIGCHLD is ignored, the kernel discards exit codes.
         signal_hook::flag::register(SIGCHLD, Arc::default())
             .map_err(|error| Failure::system("handle signals", error))?;
-        Ok(Self { command: command.to_vec(), policy, directory: env::current_dir().ok() })
+        Ok(Self {
+            command: command.to_vec(),
+            policy,
+            directory: env::current_dir().ok(),
+            cluster_variables: global.cluster_variables(),
+        })
     }
 
     /// Starts the command. `notify` is called on other threads.
@@ -156,7 +165,7 @@ impl Launcher {
         command.request(&Request::Start(self.policy, deadline));
         let mut guard = Command::new(program::own_path()?);
         guard.args(["guard", "--"]).args(&self.command).stdin(OwnedFd::from(guard_end));
-        guard.envs(environment.iter().map(|(name, value)| (name, value)));
+        guard.envs(self.cluster_variables.iter().chain(environment).map(|(name, value)| (name, value)));
         // A deployment may have deleted the working directory, and created it again.
         if let Some(directory) = self.directory.as_ref().filter(|path| env::current_dir().is_err() && path.is_dir()) {
             guard.current_dir(directory);

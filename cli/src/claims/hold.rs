@@ -55,7 +55,7 @@ pub fn run(
     once_per: Option<Span>,
 ) -> Result<i32, Failure> {
     let grace = Span(arguments.ttl.0 / 3).min(GRACE_MAX);
-    let launcher = Launcher::new(&arguments.command, Policy { grace, allows_daemons: false })?;
+    let launcher = Launcher::new(global, &arguments.command, Policy { grace, allows_daemons: false })?;
     let (sender, events) = super::events()?;
     let (requests, mut clock) = (Requests { client, timeout: global.timeout }, Clock::default());
     let (started, holding, behind, last_error) = (clock.now(), None, None, None);

@@ -40,7 +40,7 @@ struct Registration<'a> {
 
 /// Returns the command's exit code.
 pub fn run(global: &Global, client: &PipelinedClient, arguments: &Register) -> Result<i32, Failure> {
-    let launcher = Launcher::new(&arguments.command, Policy { grace: GRACE_MAX, allows_daemons: false })?;
+    let launcher = Launcher::new(global, &arguments.command, Policy { grace: GRACE_MAX, allows_daemons: false })?;
     let (sender, events) = super::events()?;
     let requests = Requests { client, timeout: global.timeout };
     let (key, value) = (arguments.key.as_bytes(), arguments.value.as_bytes());

@@ -1,6 +1,7 @@
 //! Runs the command of `ios watch --exec`: one run at a time, and again with backoff until a run succeeds.
 
 use crate::{
+    arguments::Global,
     children::{CommandEvent, Deadline, GRACE_MAX, GuardedCommand, Launcher, Policy},
     connection::Connection,
     exit::{Exit, Failure},
@@ -47,10 +48,10 @@ pub struct Runner {
 }
 
 impl Runner {
-    pub fn new(command: &OsStr, connection: &Connection) -> Result<Self, Failure> {
+    pub fn new(global: &Global, command: &OsStr, connection: &Connection) -> Result<Self, Failure> {
         // The command may well start a service, which has to stay.
         let policy = Policy { grace: GRACE_MAX, allows_daemons: true };
-        let launcher = Launcher::new(&["sh".into(), "-c".into(), command.into()], policy)?;
+        let launcher = Launcher::new(global, &["sh".into(), "-c".into(), command.into()], policy)?;
         let ((sender, events), waker) = (channel(), connection.client.waker());
         // The receiver and the waker are gone only if this program is ending.
         let notify = Arc::new(move |event| drop((sender.send(event), waker.wake())));

@@ -33,7 +33,7 @@ pub fn run(connection: &mut Connection, global: &Global, arguments: &Arguments) 
     // As in etcd, revision 0 stands for the present.
     let from = arguments.from.filter(|revision| *revision > 0).map(Revision);
     if let Some(command) = &arguments.exec {
-        return run_command(connection, keys, from, command);
+        return run_command(connection, global, keys, from, command);
     }
     signals::exit_on_stop()?;
     let from = match from {
@@ -56,13 +56,14 @@ pub fn run(connection: &mut Connection, global: &Global, arguments: &Arguments) 
 /// Runs the command of `--exec` at the start, because changes may have been missed before it, and after changes.
 fn run_command(
     connection: &mut Connection,
+    global: &Global,
     keys: Keys<'_>,
     from: Option<Revision>,
     command: &OsStr,
 ) -> Result<Exit, Failure> {
     let key = if let Keys::One(key) = keys { key } else { b"" };
     let revision = latest(connection, keys)?;
-    let mut runner = Runner::new(command, connection)?;
+    let mut runner = Runner::new(global, command, connection)?;
     let from = from.unwrap_or(revision.next());
     runner.trigger("start", key, revision);
     begin(connection, Watch::new(keys), from);

@@ -135,3 +135,29 @@ fn an_example_has_a_member_on_each_host() {
         assert!(example(wrong).contains("without a scheme or a port"), "{wrong}");
     }
 }
+
+#[test]
+fn an_option_that_names_the_cluster_overrides_both_variables_also_for_children() {
+    let [staging, production] = ["staging", "production"].map(|name| {
+        let cluster = Cluster::start(1, "");
+        cluster.leader();
+        cluster.ios(&["put", "name", name]);
+        cluster
+    });
+    let names = |cluster: &Cluster| [cluster.config().display().to_string(), cluster.client_address(0).to_string()];
+    for variable in ["IOS_CONFIG", "IOS_ENDPOINTS"].into_iter().zip(names(&production)) {
+        for (option, value) in ["--config", "--endpoints"].into_iter().zip(names(&staging)) {
+            for script in [
+                r#""$0" "$@" get name"#,
+                r#""$0" get name "$@""#,
+                r#""$0" "$@" lock job -- "$0" get name"#,
+                r#"echo 'get name --timeout 15s' | "$0" "$@""#,
+            ] {
+                let mut shell = Command::new("sh");
+                clean(&mut shell);
+                shell.args(["-c", script, IOS, option, &value]).env(variable.0, &variable.1);
+                assert_eq!(printed(&shell.output().unwrap()), "staging\n", "{variable:?} {option}: {script}");
+            }
+        }
+    }
+}
