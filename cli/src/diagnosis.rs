@@ -27,7 +27,7 @@ use runtime::conditions::{self, Condition, LAG_MAX, names, unreachable_peers};
 /// With a larger difference it is hard to compare the logs of several members.
 const CLOCKS_APART_MAX: Span = Span::secs(1);
 /// The name of the finding about a member that does not answer.
-const MEMBER_DOWN: &str = "member-down";
+pub const MEMBER_DOWN: &str = "member-down";
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Finding {

@@ -2,10 +2,10 @@
 
 use crate::{
     arguments::{Format, Global},
-    diagnosis::{Finding, diagnose},
+    diagnosis::{Finding, MEMBER_DOWN, diagnose},
     exit::{Exit, Failure},
     health::ClusterHealth,
-    members::{Member, leader},
+    members::{Member, leader, statuses},
     output::{format_span, line},
     recover::advice::lost_quorum,
 };
@@ -38,7 +38,11 @@ pub fn run(global: &Global) -> Result<Exit, Failure> {
 /// that a quorum is lost for good.
 fn examine(members: &[Member], commit: &Result<Span, String>, lost: Option<Finding>) -> Vec<Finding> {
     let waits = |why: &String| Finding {
-        name: if leader(members).is_some() { COMMITS_STALLED.name } else { NO_LEADER.name },
+        name: match leader(members) {
+            Some(_) => COMMITS_STALLED.name,
+            None if statuses(members).next().is_none() => MEMBER_DOWN,
+            None => NO_LEADER.name,
+        },
         member: None,
         now: true,
         what: why.clone(),
@@ -64,6 +68,7 @@ fn examine(members: &[Member], commit: &Result<Span, String>, lost: Option<Findi
 fn summary(findings: &[Finding], members: &[Member], commit: &Result<Span, String>) -> String {
     let asked = match (leader(members), commit) {
         (Some(leader), Ok(took)) => format!("{} leads, and a commit took {}", leader.name(), format_span(*took)),
+        _ if statuses(members).next().is_none() => "none answers".to_owned(),
         _ => "nothing is committed".to_owned(),
     };
     let found = match findings.len() {
@@ -111,6 +116,14 @@ mod tests {
             3 problems found; members asked: 2; nothing is committed
         "#]]
         .assert_eq(&text);
+    }
+
+    #[test]
+    fn without_an_answer_only_that_is_reported() {
+        let (members, commit) = ([silent(0)], Err("no member answers".to_owned()));
+        let findings = examine(&members, &commit, None);
+        assert!(findings.iter().all(|finding| finding.name == MEMBER_DOWN), "{findings:?}");
+        assert_eq!(summary(&findings, &members, &commit), "2 problems found; members asked: 1; none answers");
     }
 
     #[test]

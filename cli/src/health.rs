@@ -164,6 +164,9 @@ fn commit(members: &[Member], timeout: Span) -> Result<Span, String> {
     let Some((leader, cluster)) = found else {
         let all = statuses(members).map(|status| status.members.len()).max().unwrap_or(members.len());
         let answered = statuses(members).count();
+        if answered == 0 {
+            return Err("no member answers from here, so the state of the cluster is unknown".to_owned());
+        }
         return Err(format!("nothing is committed: there is no leader, and {answered} of {all} members answer"));
     };
     let failed = |why: String| format!("nothing is committed: {}, the leader, {why}", leader.name());
@@ -263,5 +266,11 @@ mod tests {
     fn without_a_leader_nothing_is_committed() {
         let why = commit(&[silent(0), member(1, |_| ())], Span::secs(1)).unwrap_err();
         assert_eq!(why, "nothing is committed: there is no leader, and 1 of 2 members answer");
+    }
+
+    #[test]
+    fn without_an_answer_nothing_is_claimed_about_the_leader() {
+        let why = commit(&[silent(0), silent(1)], Span::secs(1)).unwrap_err();
+        assert_eq!(why, "no member answers from here, so the state of the cluster is unknown");
     }
 }
