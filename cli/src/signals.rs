@@ -5,7 +5,7 @@
 
 use crate::{exit::Failure, output::notice};
 use signal_hook::{
-    consts::{SIGABRT, SIGALRM, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGWINCH},
+    consts::{SIGABRT, SIGALRM, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGWINCH, SIGXFSZ},
     iterator::Signals,
     low_level::{emulate_default_handler, signal_name},
 };
@@ -72,4 +72,9 @@ pub fn stop_service_with(stop: fn(i32)) -> Result<(), Failure> {
         true => stop(signal),
         false => notice(format_args!("{} ignored: there is nothing to reload", name(signal))),
     })
+}
+
+/// Lets a write beyond `ulimit -f` fail with an error. Unhandled, SIGXFSZ kills the process before it can clean up.
+pub fn survive_file_size_limit() -> Result<(), Failure> {
+    handle(&[SIGXFSZ], drop)
 }

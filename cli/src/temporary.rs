@@ -20,6 +20,7 @@ impl Temporary {
         let mut paths = paths();
         if paths.is_none() {
             signals::handle(&[signals::STOP, signals::RELOAD].concat(), |signal| remove_and_exit(signal))
+                .and_then(|()| signals::survive_file_size_limit())
                 .map_err(|failure| io::Error::other(failure.message))?;
         }
         let paths = paths.get_or_insert_default();
@@ -57,6 +58,7 @@ fn remove(path: &Path) {
 /// For a command that runs as a service: a signal to reload does not end it. Call it before the first [`Temporary`].
 pub fn survive_reloads() -> Result<(), Failure> {
     paths().get_or_insert_default();
+    signals::survive_file_size_limit()?;
     signals::stop_service_with(|signal| remove_and_exit(signal))
 }
 

@@ -522,3 +522,26 @@ fn the_page_about_backups_is_real() {
     let is_valid = every.split_whitespace().skip(1).chain(["--help"]);
     assert_success(&Command::new(IOS).args(is_valid).output().unwrap());
 }
+
+/// A cluster whose backup is too large for [`with_small_files`].
+fn with_large_value() -> Cluster {
+    let cluster = Cluster::start(1, "");
+    cluster.leader();
+    cluster.ios(&["put", "large", &(0..20_000).map(|number| number.to_string()).collect::<String>()]);
+    cluster
+}
+
+/// Runs a command under `ulimit -f`.
+fn with_small_files(command: &Command) -> Output {
+    let mut shell = Command::new("sh");
+    clean(&mut shell);
+    shell.args(["-c", r#"ulimit -c 0; ulimit -f 20; exec "$0" "$@""#, IOS]).args(command.get_args()).output().unwrap()
+}
+
+#[test]
+fn a_backup_beyond_the_file_size_limit_fails_and_leaves_no_file() {
+    let (cluster, directory) = (with_large_value(), tempfile::tempdir().unwrap());
+    let (_, errors, exit) = said(with_small_files(&cluster.command(&["backup", text(&directory.path().join("x"))])));
+    assert!(exit == 1 && errors.contains("File too large"), "{exit}: {errors}");
+    assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
+}
