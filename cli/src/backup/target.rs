@@ -6,7 +6,7 @@ use crate::{
     output::{data, notice},
     temporary::Temporary,
 };
-use rustix::fs::{FlockOperation, flock};
+use rustix::fs::{FlockOperation, OFlags, flock};
 use std::{
     fs::{self, File, Metadata},
     io::{self, ErrorKind, IsTerminal, Write},
@@ -36,8 +36,7 @@ impl Target {
         let wrong = |why: String| Err(Failure::new(Exit::Usage, format!("{} {why}", path.display())));
         let found = fs::metadata(path).ok();
         if path.as_os_str() == "-" || found.as_ref().is_some_and(is_stdout) {
-            let advice = "is a terminal, and a backup is binary. Name a file, or redirect the output";
-            return if io::stdout().is_terminal() { wrong(advice.to_owned()) } else { Ok(Self::Stdout) };
+            return if io::stdout().is_terminal() { Err(terminal_error(path)) } else { Ok(Self::Stdout) };
         }
         let names_directory = path.file_name().is_none() || path.as_os_str().as_encoded_bytes().ends_with(b"/");
         match found {
@@ -70,6 +69,11 @@ impl Target {
     }
 }
 
+fn terminal_error(path: &Path) -> Failure {
+    let why = "is a terminal, and a backup is binary. Name a file, or redirect the output";
+    Failure::new(Exit::Usage, format!("{} {why}", path.display()))
+}
+
 fn stdout() -> io::Result<File> {
     io::stdout().as_fd().try_clone_to_owned().map(File::from)
 }
@@ -97,7 +101,14 @@ impl Writer {
     pub fn open(target: &Target) -> Result<Self, Failure> {
         let (file, path, unfinished) = match target {
             Target::Stdout => (stdout(), Path::new("to standard output"), None),
-            Target::Stream(path) => (File::options().write(true).open(path), path.as_path(), None),
+            Target::Stream(path) => {
+                // Only an open device tells whether it is a terminal.
+                let file = File::options().write(true).custom_flags(OFlags::NOCTTY.bits().cast_signed()).open(path);
+                if file.as_ref().is_ok_and(File::is_terminal) {
+                    return Err(terminal_error(path));
+                }
+                (file, path.as_path(), None)
+            }
             Target::File(path) => {
                 remove_abandoned(path);
                 let mut name = path.clone().into_os_string();

@@ -5,7 +5,10 @@ use crate::{
     fixture::{Cluster, IOS, assert_success, clean, eventually},
     readme::{lines, transcript},
 };
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::{
+    process::{Pid, Signal, kill_process},
+    pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt},
+};
 use std::{
     fs,
     io::{BufRead, BufReader},
@@ -544,4 +547,17 @@ fn a_backup_beyond_the_file_size_limit_fails_and_leaves_no_file() {
     let (_, errors, exit) = said(with_small_files(&cluster.command(&["backup", text(&directory.path().join("x"))])));
     assert!(exit == 1 && errors.contains("File too large"), "{exit}: {errors}");
     assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
+}
+
+#[test]
+fn a_backup_is_not_written_to_a_terminal_that_is_named_by_its_path() {
+    let cluster = Cluster::start(1, "");
+    cluster.leader();
+    cluster.ios(&["put", "a", "1"]);
+    let terminal = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).unwrap();
+    grantpt(&terminal).unwrap();
+    unlockpt(&terminal).unwrap();
+    let (_, errors, exit) = ios(&cluster, &["backup", ptsname(&terminal, Vec::new()).unwrap().to_str().unwrap()]);
+    assert!(exit == 2 && errors.contains("is a terminal"), "{exit}: {errors}");
+    cluster.ios(&["backup", "/dev/null"]);
 }
