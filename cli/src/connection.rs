@@ -14,7 +14,7 @@ use ios_core::{
     time::Span,
 };
 use runtime::{
-    client::{BlockingClient, OTHER_CLUSTER, WRONG_PORT, ask},
+    client::{BlockingClient, WRONG_PORT, ask},
     names,
 };
 use std::{
@@ -183,12 +183,6 @@ impl Connection {
             Outcome::NotDone { why } => Err(self.with_troubles(Failure::not_done(&why))),
             Outcome::Unknown { why } => Err(self.with_troubles(Failure::unknown(&why))),
         }
-    }
-
-    /// Whether all given endpoints fail, and another cluster answers at one of them, as after a restore.
-    pub fn seems_replaced(&self) -> bool {
-        self.client.troubles().any(|(_, trouble)| trouble.starts_with(OTHER_CLUSTER))
-            && self.endpoints.iter().all(|endpoint| self.client.troubles().any(|(address, _)| address == endpoint))
     }
 
     /// Ends the session. Errors do not matter, because an unused session expires.

@@ -57,7 +57,8 @@ pub enum ClaimCommand {
     /// Keep a key in the store while a command runs
     ///
     /// The command starts when the key is written, and the key is deleted when the command ends. During an outage the
-    /// command runs on. A key that has expired or was deleted is written again.
+    /// command runs on. A key that has expired or was deleted is written again. If a restored cluster replaces
+    /// this one, the command is stopped, and the exit code is 6.
     #[command(before_help = "Example:\n  ios register services/web/$(hostname) 10.0.0.1:8000 -- ./web-server")]
     Register(Register),
 }

@@ -1,6 +1,6 @@
 //! Waits for a lock, an election or a semaphore, and runs a command while it is held.
 
-use super::{Event, arguments::Run, once::Period, printable, requests::Requests};
+use super::{CLUSTER_CHECK_INTERVAL, Event, arguments::Run, once::Period, printable, requests::Requests};
 use crate::{
     arguments::Global,
     children::{CommandEvent, Deadline, Ending, GRACE_MAX, Launcher, Policy},
@@ -114,6 +114,7 @@ impl Holder<'_> {
     /// Waits until the claim is held for long enough to start the command. The inner error is a signal to stop.
     fn acquire(&mut self) -> Result<Result<Holding, i32>, Failure> {
         let wait = if self.arguments.r#try { Span::ZERO } else { self.arguments.wait.unwrap_or(Span::FOREVER) };
+        let mut check_at = self.clock.now() + CLUSTER_CHECK_INTERVAL;
         loop {
             let now = self.clock.now();
             let ready = self.holding.clone().filter(|holding| now < self.deadline(holding).terminate_at);
@@ -124,11 +125,16 @@ impl Holder<'_> {
                 // Only the cluster can say that the lock is taken, and it has the usual time to answer.
                 (None, None) => self.started + wait.max(self.requests.timeout),
             };
-            match self.events.recv_timeout(until(now, limit)) {
+            match self.events.recv_timeout(until(now, limit.min(check_at))) {
                 Ok(Event::Report(report)) => self.report_while_waiting(report, wait)?,
                 Ok(Event::Signal(signal)) if signals::is_stop(signal) => return Ok(Err(signal)),
                 Ok(Event::Signal(SIGWINCH) | Event::Command(_)) => {}
                 Ok(Event::Signal(signal)) => notice(format_args!("{} ignored: no command runs", signals::name(signal))),
+                Ok(Event::Replaced(_)) => unreachable!("there is no registration"),
+                Err(_) if check_at < limit => {
+                    self.requests.check_cluster()?;
+                    check_at = self.clock.now() + CLUSTER_CHECK_INTERVAL;
+                }
                 Err(_) => return ready.map(Ok).ok_or_else(|| self.not_obtained()),
             }
         }
@@ -200,6 +206,7 @@ impl Holder<'_> {
                     }
                 }
                 Event::Report(_) => {}
+                Event::Replaced(_) => unreachable!("there is no registration"),
                 Event::Signal(signal) => command.signal(signal),
                 Event::Command(CommandEvent::Notice(text)) => notice(text),
                 Event::Command(CommandEvent::Survivors(names)) => {

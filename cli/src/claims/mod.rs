@@ -21,6 +21,7 @@ use ios_core::{
     time::Span,
 };
 use ios_gateway::backup::utc;
+use requests::Requests;
 use runtime::{
     client::{PipelineOptions, PipelinedClient},
     clock::{Clock, unix_ns, until},
@@ -28,11 +29,13 @@ use runtime::{
 use std::{
     ffi::OsStr,
     os::unix::ffi::OsStrExt,
-    sync::mpsc::{Receiver, Sender, channel},
+    sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel},
 };
 
 /// A message shows at most this many characters of a value.
 const SHOWN_MAX: usize = 300;
+/// How often a command that waits calls [`Requests::check_cluster`].
+const CLUSTER_CHECK_INTERVAL: Span = Span::millis(500);
 
 pub fn run(global: &Global, command: &ClaimCommand) -> Result<Exit, Failure> {
     let bytes = |text: &OsStr| text.as_bytes().to_vec();
@@ -92,6 +95,8 @@ enum Event {
     Report(Report),
     Signal(i32),
     Command(CommandEvent),
+    /// Another cluster has replaced that of a registration.
+    Replaced(Failure),
 }
 
 /// A channel that gets the signals for the command from now on.
@@ -128,9 +133,14 @@ fn leader(global: &Global, name: &[u8], watch: bool) -> Result<Exit, Failure> {
     let limit = clock.now() + global.timeout;
     let (mut is_known, mut trouble) = (false, "no member answered in time".to_owned());
     loop {
-        let report = match is_known {
-            true => reports.recv().ok(),
-            false => reports.recv_timeout(until(clock.now(), limit)).ok(),
+        let now = clock.now();
+        let report = match reports.recv_timeout(until(now, if is_known { now + CLUSTER_CHECK_INTERVAL } else { limit }))
+        {
+            Err(RecvTimeoutError::Timeout) if is_known => {
+                Requests { client: &client, timeout: global.timeout }.check_cluster()?;
+                continue;
+            }
+            report => report.ok(),
         };
         let exit = match report {
             Some(Report::Leader(leader)) => election::print(global, name, leader.as_ref())?,

@@ -1,7 +1,8 @@
 //! `ios register`: keeps a key in the store while a command runs.
 //!
 //! Unlike a lock, a registration excludes nobody. So the command runs on during an outage, and the key is written again
-//! if it has expired meanwhile.
+//! if it has expired meanwhile. Only if another cluster has replaced its own, the command is stopped: it could never be
+//! registered again.
 
 use super::{Event, arguments::Register, requests::Requests};
 use crate::{
@@ -49,7 +50,14 @@ pub fn run(global: &Global, client: &PipelinedClient, arguments: &Register) -> R
         thread::scope(|scope| {
             let (_running, ended) = channel();
             let registration = &mut registration;
-            scope.spawn(move || registration.keep(requests, &ended));
+            let replaced = sender.clone();
+            scope.spawn(move || {
+                if let Err(failure) = registration.keep(requests, &ended) {
+                    // The lease is gone with its cluster.
+                    registration.lease = None;
+                    drop(replaced.send(Event::Replaced(failure)));
+                }
+            });
             supervise(&launcher, sender, &events)
         })
     });
@@ -68,6 +76,7 @@ fn supervise(launcher: &Launcher, sender: Sender<Event>, events: &Receiver<Event
         }
     }
     let command = launcher.start(&[], Deadline::NEVER, move |event| drop(sender.send(Event::Command(event))))?;
+    let mut replaced = None;
     loop {
         match events.recv().expect("the signal handler has a sender") {
             Event::Signal(signal) => command.signal(signal),
@@ -76,15 +85,21 @@ fn supervise(launcher: &Launcher, sender: Sender<Event>, events: &Receiver<Event
                 let why = format!("the command has ended, but this still runs after SIGKILL: {survivors}");
                 return Err(Failure::new(Exit::StillRunning, why));
             }
-            Event::Command(CommandEvent::Ended(ending)) => return Ok(ending.code),
+            Event::Command(CommandEvent::Ended(ending)) => return replaced.map_or(Ok(ending.code), Err),
+            Event::Replaced(failure) => {
+                notice("another cluster has replaced that of the registration; stopping the command");
+                command.stop(GRACE_MAX);
+                replaced = Some(failure);
+            }
             Event::Report(_) => unreachable!("there is no claim"),
         }
     }
 }
 
 impl Registration<'_> {
-    /// Renews the registration three times within its time to live, until the sender of `ended` is dropped.
-    fn keep(&mut self, requests: Requests<'_>, ended: &Receiver<()>) {
+    /// Renews the registration three times within its time to live, until the sender of `ended` is dropped. Fails
+    /// if another cluster has replaced its own.
+    fn keep(&mut self, requests: Requests<'_>, ended: &Receiver<()>) -> Result<(), Failure> {
         let (mut clock, interval) = (Clock::default(), Span(self.ttl.0 / 3));
         let (mut next, mut last_error) = (clock.now() + interval, None);
         while ended.recv_timeout(until(clock.now(), next)) == Err(RecvTimeoutError::Timeout) {
@@ -92,13 +107,14 @@ impl Registration<'_> {
             next = begun + interval;
             match self.renew(requests) {
                 // The command has ended meanwhile.
-                _ if ended.try_recv() == Err(TryRecvError::Disconnected) => return,
+                _ if ended.try_recv() == Err(TryRecvError::Disconnected) => break,
                 Ok(has_written) => {
                     if last_error.take().is_some() || has_written {
                         notice(format_args!("{} is registered again", self.key.escape_ascii()));
                     }
                 }
                 Err(failure) => {
+                    requests.check_cluster()?;
                     next = next.min(begun + RETRY_AFTER);
                     if last_error.replace(failure.exit) != Some(failure.exit) {
                         notice(format_args!("ios: {failure}. The command runs on; trying again"));
@@ -106,6 +122,7 @@ impl Registration<'_> {
                 }
             }
         }
+        Ok(())
     }
 
     /// Refreshes or replaces the lease, and writes the key if needed. Returns whether it has written it.

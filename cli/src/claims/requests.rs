@@ -53,6 +53,15 @@ impl Requests<'_> {
         })
     }
 
+    /// Fails if another cluster has replaced that of the client, which would wait for its own for ever.
+    pub fn check_cluster(self) -> Result<(), Failure> {
+        // Any key will do: the read shows whether the client's cluster answers at other addresses.
+        match self.client.seems_replaced().then(|| self.get(b"-")) {
+            Some(Err(failure)) if failure.exit == Exit::Unreachable => Err(failure),
+            _ => Ok(()),
+        }
+    }
+
     pub fn grant(self, ttl: Span) -> Result<LeaseId, Failure> {
         let granted = self.execute(Operation::Grant { lease: LeaseId::NONE, ttl }, |outcome| match outcome {
             Outcome::Granted { lease, .. } => Some(lease),

@@ -100,7 +100,7 @@ fn next(connection: &mut Connection, timeout: Option<Span>) -> Result<Result<Byt
         Some(Watched::Ended { why: WatchEnd::Closed, .. }) => unreachable!("the client is open"),
         None => {
             // A watch waits for ever for its own cluster. A read shows whether that answers at other addresses.
-            if connection.seems_replaced()
+            if connection.client.seems_replaced()
                 && let Err(failure @ Failure { exit: Exit::Unreachable, .. }) = latest(connection, Keys::ALL)
             {
                 return Err(failure);

@@ -561,3 +561,35 @@ fn a_backup_is_not_written_to_a_terminal_that_is_named_by_its_path() {
     assert!(exit == 2 && errors.contains("is a terminal"), "{exit}: {errors}");
     cluster.ios(&["backup", "/dev/null"]);
 }
+
+#[test]
+fn waiting_claims_and_registrations_end_when_a_restored_cluster_replaces_their_own() {
+    let mut cluster = Cluster::start(3, "");
+    cluster.leader();
+    cluster.ios(&["put", "a", "1"]);
+    let file = back_up(&cluster, &[]);
+    let holder = Running::start(&cluster, &["lock", "job", "--", "sh", "-c", "echo held >&2; exec sleep 100"]);
+    holder.wait_for_notice("held");
+    let service = "trap 'echo stopped >&2; exit' TERM; echo started >&2; sleep 100 & wait";
+    let mut waiting = [
+        (&["lock", "job", "--", "true"][..], "is ahead"),
+        (&["leader", "nobody", "--watch"], "there is no leader"),
+        (&["register", "web", "here", "--ttl", "3s", "--", "sh", "-c", service], "started"),
+    ]
+    .map(|(arguments, notice)| {
+        let running = Running::start(&cluster, &[&arguments[..1], &["--timeout", "3s"], &arguments[1..]].concat());
+        running.wait_for_notice(notice);
+        running
+    });
+    (0..3).for_each(|id| cluster.kill(id));
+    for id in 0..3 {
+        fs::remove_dir_all(cluster.data(id)).unwrap();
+        assert_eq!(restore(&cluster, id, &file, &[]).2, 0);
+        cluster.start_member(id);
+    }
+    for running in &mut waiting {
+        assert_eq!(running.exit_code(), Some(6));
+        assert!(running.stderr().lines().last().unwrap().contains("until it is started anew"));
+    }
+    assert!(waiting[2].stderr().contains("stopped\n"));
+}

@@ -20,6 +20,7 @@ use std::{
     fmt, io,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
         mpsc::{Receiver, Sender, channel, sync_channel},
     },
     thread::JoinHandle,
@@ -43,6 +44,7 @@ pub struct PipelinedClient {
 struct Shared {
     queue: Mutex<Queue>,
     waker: Arc<Waker>,
+    seems_replaced: AtomicBool,
 }
 
 #[derive(Default)]
@@ -153,7 +155,8 @@ impl PipelinedClient {
     /// Starts the client's thread. For the arguments, see [`Pipeline::new`].
     pub fn start(addresses: &[String], options: PipelineOptions) -> io::Result<Self> {
         let pipeline = Pipeline::new(addresses, options)?;
-        let shared = Arc::new(Shared { waker: pipeline.waker(), queue: Mutex::default() });
+        let shared =
+            Arc::new(Shared { waker: pipeline.waker(), queue: Mutex::default(), seems_replaced: false.into() });
         let served = shared.clone();
         let thread = std::thread::Builder::new().name("client".to_owned()).spawn(move || serve(pipeline, &served))?;
         Ok(Self { shared, thread: Some(thread) })
@@ -232,6 +235,11 @@ impl PipelinedClient {
             queue.recipe_requests.push(RecipeRequest::Begin { number, recipe, tell });
         });
         if is_open { Ok(RunningRecipe { shared: self.shared.clone(), number }) } else { Err(client_ended()) }
+    }
+
+    /// Whether another cluster seems to have replaced that of this client: see [`Pipeline::seems_replaced`].
+    pub fn seems_replaced(&self) -> bool {
+        self.shared.seems_replaced.load(Ordering::Relaxed)
     }
 
     /// Finishes all operations, releases what recipes hold, ends the sessions and closes the connections, within
@@ -356,6 +364,7 @@ fn serve(mut pipeline: Pipeline, shared: &Shared) {
             Some(deadline) => pipeline.close(deadline),
             None => pipeline.turn([closing, recipes.deadline()].into_iter().flatten().min()),
         };
+        shared.seems_replaced.store(pipeline.seems_replaced(), Ordering::Relaxed);
         for completion in pipeline.completions() {
             match waiting.remove(&completion.operation) {
                 Some(then) => then(Ok(completion.outcome)),

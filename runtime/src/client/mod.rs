@@ -32,9 +32,7 @@ pub use ios_core::{
     client::recipes::{Fence, Leader},
     service::store::{Compare, Operation, Transaction},
 };
-pub use one_shot::{
-    AskError, OTHER_CLUSTER, WRONG_PORT, ask, ask_member, ask_report, ask_status, connect, find_cluster,
-};
+pub use one_shot::{AskError, WRONG_PORT, ask, ask_member, ask_report, ask_status, connect, find_cluster};
 pub use pipeline::{Completion, Pipeline, PipelineOptions, Watched};
 pub use reconfigure::{ChangeError, Changed, Operator};
 pub use snapshot_copy::SnapshotCopy;
@@ -133,6 +131,11 @@ impl BlockingClient {
     pub fn close(&mut self, timeout: Span) -> io::Result<()> {
         let deadline = self.pipeline.now() + timeout;
         self.pipeline.close(deadline)
+    }
+
+    /// Whether another cluster seems to have replaced that of this client: see [`Pipeline::seems_replaced`].
+    pub fn seems_replaced(&self) -> bool {
+        self.pipeline.seems_replaced()
     }
 
     /// The addresses whose last connection attempt failed, each with the error.

@@ -146,6 +146,8 @@ pub struct Pipeline {
     io_batch: IoBatch,
     /// By address, the error of the last attempt to connect.
     troubles: BTreeMap<String, String>,
+    /// The addresses that were passed to [`Pipeline::new`].
+    given: Vec<String>,
 }
 
 /// One session: a client state machine of the core and its view of the connections.
@@ -210,6 +212,7 @@ impl Pipeline {
             read_buffer: ReadBuffer::default(),
             io_batch: IoBatch::of(BATCH_MIN),
             troubles: BTreeMap::new(),
+            given: addresses.to_owned(),
         })
     }
 
@@ -298,6 +301,13 @@ impl Pipeline {
     /// The addresses whose last connection attempt failed, each with the error.
     pub fn troubles(&self) -> impl Iterator<Item = (&str, &str)> {
         self.troubles.iter().map(|(address, trouble)| (address.as_str(), trouble.as_str()))
+    }
+
+    /// Whether all given addresses fail, and another cluster answers at an address, as after a restore. Only a request
+    /// shows whether the client's own cluster still answers elsewhere.
+    pub fn seems_replaced(&self) -> bool {
+        self.troubles.values().any(|trouble| trouble.starts_with(OTHER_CLUSTER))
+            && self.given.iter().all(|address| self.troubles.contains_key(address))
     }
 
     /// Number of connections that exist or are being established.
