@@ -163,6 +163,15 @@ fn warn_of_new_cluster(file: &ClusterFile, id: NodeId, data: &Path) {
 /// Adds the complete command that helps to the error of a member that does not start.
 fn start_error(error: ServerError, file: &ClusterFile, command: &ServeCommand<'_>) -> Failure {
     use DirectoryError::{Blank, Formatted, Missing};
+    // Only an unfinished restore leaves a snapshot in a directory that counts as blank.
+    if let ServerError::Directory(Blank(path)) = &error
+        && path.join("snap").read_dir().is_ok_and(|mut files| files.next().is_some())
+    {
+        let path = path.display();
+        let message =
+            format!("the restore into data directory {path} has not finished. Run the same `ios restore` again");
+        return Failure::new(Exit::Usage, message);
+    }
     let next = match &error {
         ServerError::Directory(Missing(_) | Blank(_)) => command.text().map(|text| format!("{text} --init")),
         ServerError::Directory(Formatted(_)) => command.text(),

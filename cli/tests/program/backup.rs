@@ -593,3 +593,16 @@ fn waiting_claims_and_registrations_end_when_a_restored_cluster_replaces_their_o
     }
     assert!(waiting[2].stderr().contains("stopped\n"));
 }
+
+#[test]
+fn after_an_interrupted_restore_the_member_advises_to_repeat_it() {
+    let (old, mut new) = (with_large_value(), blank(1));
+    let (file, data) = (back_up(&old, &[]), new.data(0));
+    let interrupted = with_small_files(&new.command(&["restore", text(&file), "--id", "0", "--data", text(&data)]));
+    assert!(!interrupted.status.success());
+    let (_, errors, exit) = ios(&new, &["serve", "--id", "0", "--data", text(&data)]);
+    assert!(exit == 2 && errors.contains("`ios restore` again") && !errors.contains("--init"), "{exit}: {errors}");
+    assert_eq!(restore(&new, 0, &file, &[]).2, 0);
+    new.start_member(0);
+    assert_eq!(new.ios(&["get", "large"]), old.ios(&["get", "large"]));
+}
