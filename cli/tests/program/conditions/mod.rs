@@ -204,6 +204,25 @@ fn a_cluster_that_lacks_members() {
 }
 
 #[test]
+fn two_members_that_run_and_cannot_reach_each_other() {
+    let mut cluster = Cluster::start(3, "");
+    cluster.ios(&["health", "--wait"]);
+    for id in [1, 2] {
+        // Both still connect to n0, but nobody can connect to them.
+        let host = cluster.addresses[usize::from(id)];
+        cluster.kill(id);
+        cluster.edit_config(|text| {
+            text.replace(&format!("id = {id}\n"), &format!("id = {id}\nlisten_peer = \"{host}:7101\"\n"))
+        });
+    }
+    [1, 2].into_iter().for_each(|id| cluster.start_member(id));
+    cluster.ios(&["put", "a", "1"]);
+    // The leader must be the member that reaches both.
+    eventually("n0 leads", || cluster.command(&["transfer", "--to", "0"]).output().is_ok() && cluster.leader() == 0);
+    assert_visible(&cluster, 1, "peer-unreachable");
+}
+
+#[test]
 fn a_new_disk_without_a_vote() {
     let mut cluster = Cluster::start(3, "");
     cluster.ios(&["put", "a", "1"]);
