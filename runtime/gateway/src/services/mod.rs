@@ -17,7 +17,7 @@ use crate::{
     calls::Call,
     error::{self, Error},
     messages::{
-        etcdserverpb::{AuthStatusRequest, AuthStatusResponse},
+        etcdserverpb::{AuthDisableRequest, AuthDisableResponse, AuthStatusRequest, AuthStatusResponse},
         mvccpb::KeyValue,
     },
 };
@@ -62,6 +62,7 @@ pub(crate) fn find(path: &str) -> Option<fn(Call) -> Serving> {
         "/etcdserverpb.Maintenance/HashKV" => unary(maintenance::hash_kv),
         "/etcdserverpb.Maintenance/Snapshot" => stream(maintenance::snapshot),
         "/etcdserverpb.Maintenance/MoveLeader" => unary(maintenance::move_leader),
+        "/etcdserverpb.Auth/AuthDisable" => unary(auth_disable),
         "/etcdserverpb.Auth/AuthStatus" => unary(auth_status),
         "/grpc.health.v1.Health/Check" => unary(health::check),
         "/grpc.health.v1.Health/List" => unary(health::list),
@@ -103,6 +104,11 @@ async fn stream(call: Call, serve: impl AsyncFnOnce(&Call) -> Result<(), Error>)
 
 fn decode<Q: Message + Default>(message: Bytes) -> Result<Q, Error> {
     Q::decode(message).map_err(|_| error::BAD_MESSAGE)
+}
+
+/// Authentication is always off, so there is nothing to do.
+async fn auth_disable(call: &Call, _: AuthDisableRequest) -> Result<AuthDisableResponse, Error> {
+    Ok(AuthDisableResponse { header: call.header(call.member(|member| member.status.revision)) })
 }
 
 async fn auth_status(call: &Call, _: AuthStatusRequest) -> Result<AuthStatusResponse, Error> {

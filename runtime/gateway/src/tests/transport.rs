@@ -137,6 +137,7 @@ fn what_is_missing_says_so() {
     let mut call = |path| world.call::<MemberAddResponse>(path, &MemberAddRequest::default()).unwrap_err();
     assert_eq!(call("/etcdserverpb.Auth/UserAdd"), (9, "etcdserver: authentication is not enabled".to_owned()));
     assert_eq!(call("/etcdserverpb.KV/Unheard").0, 12);
+    assert!(world.call::<()>("/etcdserverpb.Auth/AuthDisable", &()).is_ok(), "it is off already");
 }
 
 #[test]
