@@ -161,6 +161,7 @@ fn disk_nearly_full(report: &Report) -> Option<String> {
 fn bootstrapping(Report { status, .. }: &Report) -> Option<String> {
     status.cluster.is_none().then(|| {
         let (count, missing) = (status.members.len(), names(&unreachable_peers(status)));
+        let missing = if missing.is_empty() { "none" } else { &missing };
         format!("first start: waiting until all {count} members have been up once; missing: {missing}")
     })
 }
