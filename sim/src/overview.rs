@@ -1,4 +1,4 @@
-//! One run in about a dozen lines: what happened, what was checked, and the next commands.
+//! Summarises one run in about a dozen lines: its faults, operations and checks, and the commands that show more.
 
 use sim::{
     oracle::Oracle,

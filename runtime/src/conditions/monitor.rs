@@ -44,8 +44,7 @@ impl Monitor {
         self.next_check
     }
 
-    /// A client has run into this condition, so it is no passing one. Unless it was seen twice already, a check is due
-    /// at once, and logs it.
+    /// Logs this condition without waiting for its second check, because it has made the member refuse a request.
     pub(crate) fn confirm(&mut self, condition: &Condition) {
         let found = ALL.iter().zip(&mut self.states).find(|(known, _)| known.name == condition.name);
         if let Some((_, state)) = found.filter(|(_, state)| state.checks < 2) {

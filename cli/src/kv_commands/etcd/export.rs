@@ -32,7 +32,7 @@ use ios_gateway::messages::{
 use serde_json::json;
 use std::collections::{BTreeSet, VecDeque};
 
-/// Revisions of etcd continue so far above the last one that was copied. Ios still counts while its leases end.
+/// The gap between the last copied revision and the first one of etcd. Ios still counts while its leases expire.
 const MARGIN: u64 = 1_000_000_000;
 
 /// Makes the etcd at `url` equal to Ios.

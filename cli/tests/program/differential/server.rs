@@ -49,7 +49,7 @@ impl Server {
         }
     }
 
-    /// Sends what is waiting, and receives what comes within a moment.
+    /// Sends the queued frames, and reads from the socket for at most 10 ms.
     pub fn exchange(&mut self) {
         loop {
             self.client.advance().unwrap();
