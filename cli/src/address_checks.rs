@@ -1,14 +1,14 @@
 //! Tries the addresses of members before a command accepts them.
 
 use crate::{config::ClusterFile, output::notice};
-use ios_core::{
+use iosdb_core::{
     configuration::Change,
     ids::NodeId,
     membership::{Addresses, Roster},
     message::{ClientRequest, ClientResponse},
     time::Span,
 };
-use runtime::{
+use iosdb_server::{
     client::{AskError, WRONG_PORT, ask},
     names::Address,
 };

@@ -24,7 +24,7 @@ use clap::{
     parser::ValueSource,
 };
 use clap_complete::Shell;
-use ios_core::{
+use iosdb_core::{
     ids::NodeId,
     message::ReadMode,
     service::store::{TTL_MAX, TTL_MIN},
@@ -32,7 +32,7 @@ use ios_core::{
     time::Span,
     units,
 };
-use runtime::disk::Persistence;
+use iosdb_server::disk::Persistence;
 use std::{ffi::OsString, path::PathBuf};
 
 const EXAMPLES: &str = "\
@@ -200,7 +200,7 @@ pub struct Global {
     /// Suggest a new election after this many failed attempts; 0 for never [default: 4]
     #[arg(long, global = true, value_name = "N", env = "IOS_BEFORE_FORCE")]
     pub before_force: Option<u32>,
-    /// Log at this level: error, warn, info, debug, trace, or a filter such as runtime=debug
+    /// Log at this level: error, warn, info, debug, trace, or a filter such as iosdb_server=debug
     #[arg(long, global = true, value_name = "LEVEL", env = "IOS_LOG")]
     pub log: Option<String>,
 }

@@ -7,14 +7,14 @@ use crate::{
     output::line,
 };
 use clap::Subcommand;
-use ios_core::{
+use iosdb_core::{
     configuration::ConfigurationDraft,
     level,
     membership::{Edit, EditError, Setting},
     message::{ClientRequest, ClientResponse, InForce},
     units::{duration, size},
 };
-use runtime::client::{ChangeError, Changed, Operator, ask};
+use iosdb_server::client::{ChangeError, Changed, Operator, ask};
 use std::{fmt::Display, str::FromStr};
 
 #[derive(Subcommand, Clone, Debug)]

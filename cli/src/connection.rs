@@ -6,14 +6,14 @@ use crate::{
     exit::{Exit, Failure},
 };
 use bytes::Bytes;
-use ios_core::{
+use iosdb_core::{
     client::{Ask, ClientOptions, OperationId, Outcome},
     ids::Revision,
     message::{ClientRequest, ReadMode},
     service::Access,
     time::Span,
 };
-use runtime::{
+use iosdb_server::{
     client::{BlockingClient, WRONG_PORT, ask},
     names,
 };
@@ -204,7 +204,7 @@ impl Connection {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ios_core::{message::ClientResponse, wire::Encoder};
+    use iosdb_core::{message::ClientResponse, wire::Encoder};
     use std::{
         io::{Read, Write},
         net::TcpListener,

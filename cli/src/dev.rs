@@ -11,8 +11,8 @@ use crate::{
     shell_commands::{self, ServeCommand, quoted},
     signals, temp_dir,
 };
-use ios_core::{ids::NodeId, time::Span};
-use runtime::{
+use iosdb_core::{ids::NodeId, time::Span};
+use iosdb_server::{
     client::ask_status,
     directory::{Directory, DirectoryError, Owner},
 };

@@ -17,12 +17,12 @@ use crate::{
 };
 use Check::{Compare, Own};
 use advice::{Advice, replace, replace_in_words, restart, start};
-use ios_core::{
+use iosdb_core::{
     ids::NodeId,
     message::{Report, Status, Storage},
     time::Span,
 };
-use runtime::conditions::{self, Condition, LAG_MAX, names, unreachable_peers};
+use iosdb_server::conditions::{self, Condition, LAG_MAX, names, unreachable_peers};
 
 /// With a larger difference it is hard to compare the logs of several members.
 const CLOCKS_APART_MAX: Span = Span::secs(1);

@@ -9,8 +9,8 @@ use crate::{
     output::{format_span, line},
     recover::advice::lost_quorum,
 };
-use ios_core::time::Span;
-use runtime::conditions::{COMMITS_STALLED, NO_LEADER};
+use iosdb_core::time::Span;
+use iosdb_server::conditions::{COMMITS_STALLED, NO_LEADER};
 use serde_json::{Value, json};
 
 pub fn run(global: &Global) -> Result<Exit, Failure> {

@@ -1,12 +1,12 @@
 //! Exit codes, and errors as users read them: one number for scripts, one sentence on stderr.
 
-use ios_core::{
+use iosdb_core::{
     OpenError,
     client::{WhyNotDone, WhyUnknown},
     interface::Fault,
     message::{LinkRefusal, Refusal},
 };
-use runtime::server::ServerError;
+use iosdb_server::server::ServerError;
 use std::{fmt, process::ExitCode};
 
 /// Exit codes. Scripts rely on the numbers, so they never change.
@@ -135,7 +135,7 @@ impl fmt::Display for Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ios_core::ids::NodeId;
+    use iosdb_core::ids::NodeId;
 
     #[test]
     fn no_answer_and_a_refusal_have_different_exit_codes() {

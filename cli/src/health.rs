@@ -7,11 +7,11 @@ use crate::{
     members::{Member, ask_all, leader, statuses},
     output::{columns, data, format_span, line},
 };
-use ios_core::{
+use iosdb_core::{
     message::{ClientRequest, ClientResponse},
     time::Span,
 };
-use runtime::{
+use iosdb_server::{
     client::ask_member,
     clock::{Clock, until},
 };
@@ -233,7 +233,7 @@ impl Line {
 mod tests {
     use super::*;
     use crate::diagnosis::sample::{member, silent};
-    use ios_core::ids::Index;
+    use iosdb_core::ids::Index;
 
     #[test]
     fn each_line_names_a_member_and_why_it_is_unhealthy() {

@@ -9,7 +9,7 @@ use crate::{
     output::{columns, data, line},
 };
 use bytes::Bytes;
-use ios_core::{
+use iosdb_core::{
     ids::{Digest, Index},
     interface::{FileId, ReadDisk},
     journal::{
@@ -17,7 +17,7 @@ use ios_core::{
     },
     options::JournalOptions,
 };
-use runtime::{directory::Directory, server::ServerError};
+use iosdb_server::{directory::Directory, server::ServerError};
 use serde_json::{Value, json};
 use std::{collections::BTreeSet, path::Path};
 

@@ -19,7 +19,7 @@ use crate::{
 };
 use arguments::{Delete, Etcd, KvCommand, List};
 use bytes::Bytes;
-use ios_core::{
+use iosdb_core::{
     ids::{LeaseId, Revision},
     service::{
         Access,
@@ -31,7 +31,7 @@ use ios_core::{
     },
     time::Span,
 };
-use ios_gateway::export::insert_bytes;
+use iosdb_gateway::export::insert_bytes;
 use serde_json::{Map, Value, json};
 use std::{
     ffi::OsString,

@@ -8,7 +8,7 @@ use std::io::{self, IsTerminal, Write};
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::{Layer, Registry, filter::Targets, layer::SubscriberExt, util::SubscriberInitExt};
 
-/// Starts logging. `filter` is the value of `--log`: a level, or a filter such as `runtime=debug`.
+/// Starts logging. `filter` is the value of `--log`: a level, or a filter such as `iosdb_server=debug`.
 pub fn start(filter: &str) -> Result<(), Failure> {
     let targets = filter
         .parse::<Targets>()

@@ -9,13 +9,13 @@ use crate::{
     output::{columns, data, line, notice},
 };
 use clap::{ArgGroup, Args, Subcommand};
-use ios_core::{
+use iosdb_core::{
     ids::{DiskNonce, Index, NodeId, NodeSet},
     membership::{Addresses, Disk, Edit, Roster, Setting},
     quorum::QuorumSpec,
     time::Span,
 };
-use runtime::client::{ChangeError, Changed, Operator, ask_status};
+use iosdb_server::client::{ChangeError, Changed, Operator, ask_status};
 use std::{collections::BTreeMap, fmt::Display};
 
 #[derive(Subcommand, Clone, Debug)]

@@ -7,12 +7,12 @@ use crate::{
     exit::Failure,
     shell_commands::{as_user, is_service, machine},
 };
-use ios_core::{
+use iosdb_core::{
     ids::{ClusterId, Epoch, NodeId},
     message::{ClientRequest, ClientResponse, Launch, Report, Status, is_address},
     time::{Span, Time},
 };
-use runtime::{
+use iosdb_server::{
     client::{AskError, WRONG_PORT, ask},
     clock::{Clock, unix_ns},
     directory::{Directory, Owner},

@@ -10,7 +10,7 @@ use crate::{
     exit::{Exit, Failure},
     nonblocking_output,
 };
-use ios_core::time::Span;
+use iosdb_core::time::Span;
 use std::{
     borrow::Cow,
     fmt::Display,

@@ -5,7 +5,7 @@ use crate::{
     exit::{Exit, Failure},
     output::{columns, data, line},
 };
-use ios_core::{
+use iosdb_core::{
     ids::{NodeId, NodeSet},
     quorum::{QuorumSpec, QuorumSystem},
 };

@@ -15,7 +15,7 @@ use crate::{
 use bytes::Bytes;
 use clap::CommandFactory;
 use completion::LineHelper;
-use ios_core::{
+use iosdb_core::{
     service::{
         Access, Application,
         application::{UnknownApplication, Verb},

@@ -13,7 +13,7 @@ use crate::{
     shell_commands::{ServeCommand, absolute_text, as_user, find_listener, own_command, quoted},
     signals,
 };
-use ios_core::{
+use iosdb_core::{
     ids::NodeId,
     interface::Fault,
     service::{
@@ -21,7 +21,7 @@ use ios_core::{
         store::{Limits, Store},
     },
 };
-use runtime::{
+use iosdb_server::{
     End,
     directory::{Directory, DirectoryError},
     etcd::EtcdConfig,

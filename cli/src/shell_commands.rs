@@ -4,8 +4,8 @@
 //! restarts a member that is down.
 
 use crate::config::{self, Listen};
-use ios_core::{ids::NodeId, message::Launch};
-use runtime::directory::Owner;
+use iosdb_core::{ids::NodeId, message::Launch};
+use iosdb_server::directory::Owner;
 use std::{
     env, fs,
     path::{Path, absolute},

@@ -6,8 +6,8 @@
 //! nodes agree:
 //!
 //! ```
-//! use ios_core::{Node, NodeConfig, configuration::*, ids::*, interface::*, journal, options::*, ram_disk::*};
-//! use ios_core::{service::dummy::Dummy, time::Time};
+//! use iosdb_core::{Node, NodeConfig, configuration::*, ids::*, interface::*, journal, options::*, ram_disk::*};
+//! use iosdb_core::{service::dummy::Dummy, time::Time};
 //!
 //! let members: Vec<NodeId> = (0..3).map(NodeId).collect();
 //! let configuration =
@@ -47,7 +47,7 @@
 //!                 // The leader accepts requests now, so a client registers a session.
 //!                 Output::Note(Note::WindowOpened { .. }) => inputs.push((n, Input::Client {
 //!                     connection: ConnectionId(1),
-//!                     request: ios_core::message::ClientRequest::Register { tag: 1 },
+//!                     request: iosdb_core::message::ClientRequest::Register { tag: 1 },
 //!                 })),
 //!                 _ => {}
 //!             }

@@ -1,7 +1,7 @@
 //! A forwarded write whose message arrives twice: its refusal is final, because the leader takes no second copy.
 
 use bytes::Bytes;
-use ios_core::{
+use iosdb_core::{
     Node, NodeConfig,
     configuration::{Configuration, ConfigurationDraft},
     ids::{ConnectionId, DiskNonce, NodeId, Revision, Sequence},

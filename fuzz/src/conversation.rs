@@ -18,7 +18,7 @@ use crate::{
     member::{Member, config},
 };
 use bytes::Bytes;
-use ios_core::{
+use iosdb_core::{
     configuration::{Change, ConfigurationDraft},
     ids::{ConnectionId, DiskNonce, Epoch, NodeId, Revision, Sequence, SessionId},
     interface::Input,
@@ -294,7 +294,7 @@ fn encode<M: Framed>(message: &M) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ios_core::wire::HEAD_LEN;
+    use iosdb_core::wire::HEAD_LEN;
 
     /// The frames of all samples, each with the role and the step before it.
     fn frames() -> Vec<(u8, u8, Vec<u8>)> {

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use http::Response;
-use ios_core::{
+use iosdb_core::{
     client::{Ask, Outcome, WhyNotDone},
     ids::{ClusterId, Incarnation, Index, NodeId, Revision, View},
     message::Status,
@@ -13,7 +13,7 @@ use ios_core::{
     },
     time::Time,
 };
-use ios_gateway::{
+use iosdb_gateway::{
     Action, Gateway, Limits, Member,
     messages::etcdserverpb::{
         LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest, WatchRequest,

@@ -1,7 +1,7 @@
 //! Fuzzes the decoder for frames from peers and clients.
 
 use bytes::Bytes;
-use ios_core::{
+use iosdb_core::{
     batch::{Batch, BatchBuilder, Command, Stamp},
     ids::{ClusterId, Digest, DiskNonce, Incarnation, Index, NodeId, Revision, Sequence, SessionId, View},
     message::{

@@ -5,7 +5,7 @@ use crate::{
     member::{Member, config},
 };
 use bytes::Bytes;
-use ios_core::{
+use iosdb_core::{
     NodeConfig, OpenError,
     batch::{Batch, BatchBuilder, Command, Stamp},
     ids::{ConnectionId, DiskNonce, Index, NodeId, Sequence, SessionId, View},

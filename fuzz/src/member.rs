@@ -1,7 +1,7 @@
 //! A real node on a [`Directory`]. The test decides when time advances and when the disk performs an operation.
 
 use crate::directory::Directory;
-use ios_core::{
+use iosdb_core::{
     Node, NodeConfig, OpenError,
     configuration::{Configuration, ConfigurationDraft},
     ids::{NodeId, OpId},

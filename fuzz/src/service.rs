@@ -1,7 +1,7 @@
 //! Fuzzes the key-value store: requests, command lines typed by users, and replies read by clients.
 
 use bytes::Bytes;
-use ios_core::{
+use iosdb_core::{
     ids::{Index, Revision},
     service::{
         Access, Applied, Objection, Service,

@@ -2,7 +2,7 @@
 
 use crate::member::config;
 use bytes::Bytes;
-use ios_core::{
+use iosdb_core::{
     batch::{BatchBuilder, Command, Stamp},
     configuration::{Configuration, ConfigurationHistory},
     ids::{Index, Sequence, SessionId},

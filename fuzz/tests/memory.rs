@@ -10,7 +10,7 @@ mod clusters;
 
 use bytes::Bytes;
 use clusters::{NodeCluster, ReplicaCluster};
-use ios_core::{
+use iosdb_core::{
     batch::{Batch, BatchBuilder, Command, Stamp},
     ids::{Index, NodeId, Sequence, SessionId, View},
     message::{ClientRequest, PeerMessage},

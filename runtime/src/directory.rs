@@ -27,7 +27,7 @@ pub(crate) use folder::Folder;
 pub use owner::Owner;
 
 use formatting::Step;
-use ios_core::{
+use iosdb_core::{
     configuration::Configuration,
     ids::NodeId,
     interface::{DiskError, FileId, ReadDisk},

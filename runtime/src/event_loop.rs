@@ -24,7 +24,7 @@ use crate::{
     slow::SlowLog,
     timer::Timer,
 };
-use ios_core::{
+use iosdb_core::{
     Node,
     ids::OpId,
     interface::{DiskAction, Fault, Input, Note, Output},
@@ -33,7 +33,7 @@ use ios_core::{
     time::{Span, Time},
     wire::{Encoder, FrameError},
 };
-use ios_gateway::Member;
+use iosdb_gateway::Member;
 use mio::{Events, Poll};
 use std::{
     collections::VecDeque,

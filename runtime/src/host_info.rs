@@ -7,7 +7,7 @@ use crate::{
     clock::{process_processor_time, unix_ns},
     disk::SyncTimes,
 };
-use ios_core::{
+use iosdb_core::{
     ids::NodeId,
     interface::{Note, Output},
     message::{Filled, Host, PeerMessage, Storage},

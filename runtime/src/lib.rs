@@ -1,6 +1,6 @@
 //! Drivers that run the core on real sockets, disks and clocks.
 //!
-//! No protocol decision is made here. A [`server::Server`] feeds events to a [`Node`](ios_core::Node) and performs its
+//! No protocol decision is made here. A [`server::Server`] feeds events to a [`Node`](iosdb_core::Node) and performs its
 //! outputs; a [`client::Pipeline`] does the same for the client state machine. The simulator does not run this crate,
 //! so it is kept as small as possible.
 

@@ -5,7 +5,7 @@
 //! binding waits for both.
 
 use crate::{clock::Clock, log_limiter::LogLimiter, names, server::ServerError};
-use ios_core::ids::NodeId;
+use iosdb_core::ids::NodeId;
 use mio::net::TcpListener;
 use rustix::net::{AddressFamily, SocketType, sockopt};
 use std::{

@@ -9,7 +9,7 @@
 //! if a forwarded request is lost, the client retries until the deadline.
 
 use bytes::Bytes;
-use ios_core::{
+use iosdb_core::{
     client::{Ask, Client, ClientInput, ClientNote, ClientOptions, ClientOutput, EndpointId, OperationId, Outcome},
     ids::{ClusterId, ConnectionId, NodeId},
     interface::Input,
@@ -184,7 +184,7 @@ impl LocalClient {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ios_core::{ids::Revision, message::ReadMode, time::Span};
+    use iosdb_core::{ids::Revision, message::ReadMode, time::Span};
 
     /// The requests sent since the last call, each with its connection.
     fn sent(node: &mut VecDeque<Input>) -> Vec<(ConnectionId, ClientRequest)> {

@@ -1,7 +1,7 @@
 //! Counts and logs the trace events ([`Note`]) of a node, each kind at a level that fits its frequency.
 
 use crate::log_limiter::LogLimiter;
-use ios_core::{
+use iosdb_core::{
     ids::NodeId,
     interface::Note,
     time::{Span, Time},
@@ -233,7 +233,7 @@ fn log(note: &Note, votes: bool) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ios_core::{interface::Ignored, message::LinkRefusal, time::Span};
+    use iosdb_core::{interface::Ignored, message::LinkRefusal, time::Span};
 
     #[test]
     fn events_for_operators_are_rate_limited_for_each_member() {

@@ -24,7 +24,7 @@ use crate::{
     slow::SlowLog,
     timer::Timer,
 };
-use ios_core::{
+use iosdb_core::{
     Node, NodeConfig, OpenError,
     backup::{Origin, Restoration, RestoredLeases, clock_number},
     configuration::{Configuration, ConfigurationDraft},
@@ -72,7 +72,7 @@ pub struct ServerConfig {
     /// The port for clients of etcd, if there is one.
     pub etcd: Option<EtcdConfig>,
     /// The version of etcd that these two ports report.
-    pub etcd_version: ios_gateway::Version,
+    pub etcd_version: iosdb_gateway::Version,
     /// The service whose language text commands use.
     pub language: Application,
     /// The data directory, which must be formatted.
@@ -399,7 +399,7 @@ pub fn clock_warning(origin: Origin) -> Option<String> {
         format!(
             "the clock of this machine shows {}, which is wrong, or behind the revisions of the backup. They still \
              continue above it, but may repeat those of another restore. Check the clock before the cluster starts",
-            ios_gateway::backup::utc(now)
+            iosdb_gateway::backup::utc(now)
         )
     })
 }

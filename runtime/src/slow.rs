@@ -11,7 +11,7 @@
 //! many were suppressed: a slow disk makes all requests slow, and the log is usually on that disk.
 
 use crate::log_limiter::LogLimiter;
-use ios_core::{
+use iosdb_core::{
     ids::Index,
     interface::Note,
     time::{Span, Time},

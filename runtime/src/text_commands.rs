@@ -1,7 +1,7 @@
 //! Settings for text commands that arrive over HTTP: their language, how reads are answered, and how long a request
 //! waits for its outcome.
 
-use ios_core::{
+use iosdb_core::{
     client::Ask,
     message::ReadMode,
     options::Options,

@@ -1,7 +1,7 @@
 //! Tests of two client sessions on one connection to a scripted node that answers only one of them.
 
 use bytes::Bytes;
-use ios_core::{
+use iosdb_core::{
     client::{ClientOptions, Outcome},
     ids::{ClusterId, Index, NodeId, Revision, SessionId},
     message::{ANNOUNCEMENT, ClientRequest, ClientResponse, ClusterFacts, Refusal, RequestKey},
@@ -9,7 +9,7 @@ use ios_core::{
     time::Span,
     wire::{Encoder, FrameReader, SmallPayloads},
 };
-use runtime::client::{Pipeline, PipelineOptions};
+use iosdb_server::client::{Pipeline, PipelineOptions};
 use std::{
     collections::{BTreeMap, BTreeSet},
     io::{Read, Write},

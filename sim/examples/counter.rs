@@ -1,6 +1,6 @@
 //! A replicated counter with a bug that only a fault reveals. `docs/your-own-service.md` tells the story.
 
-use ios_core::{ids::Revision, service::*};
+use iosdb_core::{ids::Revision, service::*};
 use sim::{explore::Bounds, simulation::*};
 
 /// Adds the lengths of requests, and remembers the largest.

@@ -1,14 +1,14 @@
 //! `sim check`: checks histories for linearizability, of this system and of others.
 
 use crate::source::SeedArgs;
-use checker::{
+use clap::Args;
+use iosdb_checker::{
     history::{
         History,
         foreign::{self, Format, Model},
     },
     linearize::{Verdict, decide, narrow, picture},
 };
-use clap::Args;
 use sim::{guard::run_caught, oracle::Oracle, outcome::Counter, world};
 use std::path::PathBuf;
 

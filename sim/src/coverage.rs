@@ -212,7 +212,7 @@ impl MarkCounts {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ios_core::message::ReadMode;
+    use iosdb_core::message::ReadMode;
 
     #[test]
     fn everything_has_a_name_of_its_own_and_is_counted_by_runs() {

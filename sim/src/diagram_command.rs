@@ -2,7 +2,7 @@
 
 use crate::source::SeedArgs;
 use clap::Args;
-use ios_core::time::Span;
+use iosdb_core::time::Span;
 use sim::{
     diagram::{SHOWN_MAX, Window, diagram, diagram_of_steps, html},
     explore::{Program, Trail, is_trail},
@@ -73,5 +73,5 @@ pub fn draw(args: &DiagramArgs) -> Result<String, String> {
 }
 
 fn time(text: &str) -> Result<u64, String> {
-    ios_core::units::duration(text).map(|span: Span| span.0).map_err(|error| error.to_string())
+    iosdb_core::units::duration(text).map(|span: Span| span.0).map_err(|error| error.to_string())
 }

@@ -3,8 +3,8 @@
 //! The macro writes an exhaustive match for every enum below, so a new variant does not compile until it is listed.
 //! Variants after `never` need not occur.
 
-use checker::history::{Answer, Verb};
-use ios_core::{
+use iosdb_checker::history::{Answer, Verb};
+use iosdb_core::{
     interface::{Fault, Ignored, Learned, StepDown},
     message::{ClientRequest, ClientResponse, ForwardOutcome, LinkRefusal, PeerMessage, ReadMode, Refusal},
     options::{Delegate, Participant, Seal, Thrifty},

@@ -331,7 +331,7 @@ mod tests {
         oracle::Violation,
         sweep::{Sweep, tests::Pretend},
     };
-    use ios_core::time::Time;
+    use iosdb_core::time::Time;
 
     fn pretend(scenario: &Scenario) -> Outcome {
         let mut outcome = Outcome { events: 10, operations: 2, digest: scenario.seed, ..Outcome::default() };

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use indicatif::ProgressBar;
-use ios_core::time::Span;
+use iosdb_core::time::Span;
 use sim::{
     scenario::parse,
     study::{
@@ -130,5 +130,5 @@ fn mode(text: &str) -> Result<Mode, String> {
 }
 
 fn span(text: &str) -> Result<Span, String> {
-    ios_core::units::duration(text).map_err(|error| error.to_string())
+    iosdb_core::units::duration(text).map_err(|error| error.to_string())
 }

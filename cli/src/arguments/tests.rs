@@ -13,7 +13,7 @@ fn defaults_named_by_the_help_are_correct() {
     // Without the line breaks.
     let help = Arguments::command().render_help().to_string();
     let help = help.split_whitespace().collect::<Vec<_>>().join(" ");
-    let attempts = ios_core::client::ClientOptions::default().suggest_election_after;
+    let attempts = iosdb_core::client::ClientOptions::default().suggest_election_after;
     assert!(help.contains(&format!("0 for never [default: {attempts}]")), "{help}");
 }
 

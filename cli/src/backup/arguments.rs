@@ -2,7 +2,7 @@
 
 use crate::arguments::{MemberArguments, span};
 use clap::{Args, Subcommand, value_parser};
-use ios_core::time::Span;
+use iosdb_core::time::Span;
 use std::path::PathBuf;
 
 #[derive(Args, Clone, Debug)]

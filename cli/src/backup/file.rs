@@ -5,7 +5,7 @@ use crate::{
     exit::{Exit, Failure},
     output::notice,
 };
-use ios_core::{
+use iosdb_core::{
     configuration::{Configuration, ConfigurationDraft, ConfigurationHistory},
     ids::{ClusterId, LeaseId, NodeId},
     service::{
@@ -13,11 +13,11 @@ use ios_core::{
         snapshot::{Restorer, Snapshotter},
     },
 };
-use ios_gateway::{
+use iosdb_gateway::{
     backup::{Checksum, Encoder, HEAD_MAX, Head},
     export,
 };
-use runtime::clock::unix_ns;
+use iosdb_server::clock::unix_ns;
 use std::{
     fs::{self, File},
     io::{self, BufRead, BufReader, ErrorKind, IsTerminal, Read},

@@ -21,7 +21,7 @@ use crate::{
 };
 use arguments::{Backup, BackupCommand};
 use file::{dated, delete_oldest};
-use ios_core::{
+use iosdb_core::{
     configuration::{Configuration, ConfigurationDraft},
     ids::{ClusterId, Revision},
     message::Status,
@@ -31,8 +31,8 @@ use ios_core::{
     },
     time::Span,
 };
-use ios_gateway::backup::{Encoder, Head, utc};
-use runtime::{
+use iosdb_gateway::backup::{Encoder, Head, utc};
+use iosdb_server::{
     client::{SnapshotCopy, find_cluster},
     clock::{Clock, unix_ns},
 };

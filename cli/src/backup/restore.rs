@@ -13,9 +13,9 @@ use crate::{
     serve::{data, member_id, write_for_owner},
     shell_commands::ServeCommand,
 };
-use ios_core::backup::{Origin, RestoredLeases};
-use ios_gateway::backup::utc;
-use runtime::{
+use iosdb_core::backup::{Origin, RestoredLeases};
+use iosdb_gateway::backup::utc;
+use iosdb_server::{
     clock::unix_ns,
     directory::DirectoryError,
     server::{self, ServerError},

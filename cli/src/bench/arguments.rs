@@ -2,7 +2,7 @@
 
 use crate::arguments::{count_of, seconds, size, span_or_zero};
 use clap::Args;
-use ios_core::time::Span;
+use iosdb_core::time::Span;
 use std::path::PathBuf;
 
 #[derive(Args, Clone, Debug)]

@@ -4,12 +4,12 @@
 //! `/proc/PID/fd` the sockets of a process. Without `/proc`, or without permission to read it, the time of the servers
 //! is reported as not known.
 
-use ios_core::{
+use iosdb_core::{
     ids::ClusterId,
     message::{ClientRequest, ClientResponse},
     time::Span,
 };
-use runtime::{
+use iosdb_server::{
     client::{ask, find_cluster},
     clock::{process_processor_time, thread_processor_time},
     names::Address,

@@ -7,7 +7,7 @@
 //! New results are appended to existing files.
 
 use crate::exit::Failure;
-use ios_core::time::Span;
+use iosdb_core::time::Span;
 use std::{
     fs::{self, File},
     io::{self, BufWriter, Write},

@@ -19,12 +19,12 @@ use super::{
 };
 use crate::exit::{Exit, Failure};
 use bytes::Bytes;
-use ios_core::{
+use iosdb_core::{
     client::{Ask, ClientOptions, OperationId, Outcome},
     message::ReadMode,
     time::{Span, Time},
 };
-use runtime::{
+use iosdb_server::{
     client::{Completion, Pipeline, PipelineOptions},
     clock::unix_ns,
 };

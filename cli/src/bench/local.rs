@@ -8,11 +8,11 @@ use crate::{
     temp_dir,
     temporary::Temporary,
 };
-use ios_core::{
+use iosdb_core::{
     configuration::{Configuration, ConfigurationDraft},
     ids::NodeId,
 };
-use runtime::{
+use iosdb_server::{
     disk::Persistence,
     server::{self, Server},
 };

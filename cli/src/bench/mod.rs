@@ -41,11 +41,11 @@ use beside::Beside;
 use cpu::Servers;
 use csv::CsvFiles;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use ios_core::{client::ClientOptions, time::Span};
+use iosdb_core::{client::ClientOptions, time::Span};
+use iosdb_server::disk::Persistence;
 use load::Plan;
 use local::{LocalCluster, TempDir};
 use measurement::Measurement;
-use runtime::disk::Persistence;
 use std::io::{IsTerminal, stderr};
 use workload::{Length, Workload};
 

@@ -11,14 +11,14 @@ use crate::{
 };
 use bytes::Bytes;
 use hdrhistogram::Histogram;
-use ios_core::{
+use iosdb_core::{
     interface::{DiskAction, FileId},
     service::{
         Access,
         store::{Operation, request::encode},
     },
 };
-use runtime::{
+use iosdb_server::{
     clock::Clock,
     disk::{Files, Persistence},
 };

@@ -20,7 +20,7 @@ use crate::{
     exit::{Exit, Failure},
 };
 use bytes::Bytes;
-use ios_core::{
+use iosdb_core::{
     service::store::{Operation, request::encode},
     time::Span,
 };
@@ -194,7 +194,7 @@ impl RequestGenerator {
 mod tests {
     use super::*;
     use expect_test::{Expect, expect};
-    use ios_core::service::store::{List, Put, Range};
+    use iosdb_core::service::store::{List, Put, Range};
 
     fn check(text: &str, expected: Expect) {
         let text = match Workload::parse("workload.conf", text) {

@@ -3,7 +3,7 @@
 use super::plan::{Fault, parse_faults};
 use crate::arguments::span;
 use clap::Args;
-use ios_core::time::Span;
+use iosdb_core::time::Span;
 use std::path::PathBuf;
 
 /// The longest run. The history of the clients stays in memory until it is checked.

@@ -4,12 +4,12 @@
 //! while the clocks of the members run at the same rate. What overlaps with a clock fault is not checked by time. The
 //! rules for fencing tokens need no clock and always hold.
 
-use checker::history::LeftOut;
-use ios_core::{
+use iosdb_checker::history::LeftOut;
+use iosdb_core::{
     ids::Revision,
     time::{Span, Time},
 };
-use runtime::client::Change;
+use iosdb_server::client::Change;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The keys of the lock's queue.

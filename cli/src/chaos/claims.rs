@@ -6,13 +6,13 @@
 
 use super::claim_rules::{GUARDED, LEASED, LOCK, LeaseUse, Records, Turn};
 use crate::exit::Failure;
-use ios_core::{ids::LeaseId, time::Span};
-use rand::Rng;
-use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
-use runtime::{
+use iosdb_core::{ids::LeaseId, time::Span};
+use iosdb_server::{
     client::{Fence, LockGuard, Operation, Store, StoreError, Transaction},
     clock::{Clock, until},
 };
+use rand::Rng;
+use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
 use std::{
     sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel},
     thread::JoinHandle,

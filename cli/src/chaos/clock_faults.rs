@@ -9,13 +9,13 @@ use super::{
     outcome::{FaultOutcome, RunError, failed},
     test_cluster::{TestCluster, no_effect, skipped, took_effect},
 };
-use ios_core::{
+use iosdb_core::{
     ids::NodeId,
     message::ClientRequest,
     time::{Span, Time},
 };
+use iosdb_server::client::ask;
 use rand::Rng;
-use runtime::client::ask;
 use std::{
     ffi::OsString,
     fs,

@@ -13,9 +13,9 @@ use crate::{
     exit::{Exit, Failure},
     inspect::problems,
 };
-use ios_core::{ids::NodeId, time::Span};
+use iosdb_core::{ids::NodeId, time::Span};
+use iosdb_server::server;
 use rand::{Rng, seq::SliceRandom};
-use runtime::server;
 use std::{fs, path::Path};
 
 /// The number of attempts to flip a bit that matters.

@@ -9,7 +9,7 @@ use super::{
     test_cluster::{ANSWERED_WITHIN, TestCluster, no_effect, skipped, took_effect},
 };
 use crate::exit::Exit;
-use ios_core::time::Span;
+use iosdb_core::time::Span;
 use rand::seq::IndexedRandom;
 use std::{
     fs::{self, File},

@@ -11,21 +11,21 @@ use super::{
     watchers::Watchers,
 };
 use crate::exit::Failure;
-use checker::history::{
+use iosdb_checker::history::{
     self, Data, History, Verb,
     store::{self, encode_request},
 };
-use ios_core::{
+use iosdb_core::{
     client::{Ask, ClientOptions, Outcome},
     message::ReadMode,
     time::{Span, Time},
 };
-use rand::Rng;
-use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
-use runtime::{
+use iosdb_server::{
     client::BlockingClient,
     clock::{Clock, until},
 };
+use rand::Rng;
+use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
 use std::{
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,

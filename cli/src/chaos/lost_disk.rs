@@ -6,11 +6,11 @@ use super::{
     test_cluster::{RECOVERED_WITHIN, TestCluster, took_effect},
 };
 use crate::member::short;
-use ios_core::{
+use iosdb_core::{
     ids::{DiskNonce, NodeId},
     time::Span,
 };
-use runtime::directory::Directory;
+use iosdb_server::directory::Directory;
 use std::fs;
 
 /// Shortest and longest time without the member. For one heartbeat after a disk has left, the others refuse a new one.

@@ -8,17 +8,17 @@ use crate::{
     exit::Failure,
     member_process::{self, StartOptions, how_it_ended},
 };
-use ios_core::{
+use iosdb_core::{
     ids::{DiskNonce, NodeId},
     message::{ClientRequest, ClientResponse, Status},
     time::Span,
 };
-use rand::Rng;
-use rand_chacha::ChaCha8Rng;
-use runtime::{
+use iosdb_server::{
     client::{ask, ask_status},
     server,
 };
+use rand::Rng;
+use rand_chacha::ChaCha8Rng;
 use rustix::process::{Pid, Signal, kill_process};
 use std::{
     cmp::Ordering,

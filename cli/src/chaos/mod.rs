@@ -46,7 +46,8 @@ use crate::{
 };
 use arguments::Chaos;
 use claim_rules::Disturbance;
-use ios_core::time::Time;
+use iosdb_core::time::Time;
+use iosdb_server::clock::unix_ns;
 use load::{Load, Observations};
 use members::{Members, own_address, peer_addresses};
 use outcome::{FaultOutcome, RunError};
@@ -55,7 +56,6 @@ use rand::Rng;
 use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
 use relay::Relay;
 use report::{End, Report, Round, check_history, seconds};
-use runtime::clock::unix_ns;
 use std::{
     fs,
     net::Ipv4Addr,

@@ -7,12 +7,12 @@ use super::{
     test_cluster::{ANSWERED_WITHIN, TestCluster, no_effect, skipped, took_effect},
 };
 use crate::output::format_span;
-use ios_core::{
+use iosdb_core::{
     client::{Ask, ClientOptions, Outcome},
     service::store::{Operation, request::encode},
 };
+use iosdb_server::client::BlockingClient;
 use rand::Rng;
-use runtime::client::BlockingClient;
 use std::ops::RangeInclusive;
 
 /// The bytes of one large value.

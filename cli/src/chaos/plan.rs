@@ -1,7 +1,7 @@
 //! The faults and their order: each cycle has every fault once, shuffled by the seed.
 
 use super::arguments::Faults;
-use ios_core::spelling::nearest;
+use iosdb_core::spelling::nearest;
 use rand::seq::SliceRandom;
 use rand_chacha::ChaCha8Rng;
 use std::fmt;

@@ -4,7 +4,7 @@ use super::{
     outcome::{FaultOutcome, RunError},
     test_cluster::{TestCluster, took_effect},
 };
-use ios_core::time::Span;
+use iosdb_core::time::Span;
 use rustix::process::Signal;
 
 const KILL: i32 = 9;

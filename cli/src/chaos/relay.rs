@@ -14,10 +14,10 @@
 //! slows the sender down. With a bandwidth, the proxy reads no faster than that: like a real link, it buffers only a
 //! little ([`RECEIVE_BUFFER`]), and the rest waits at the sender.
 
-use ios_core::time::{Span, Time};
+use iosdb_core::time::{Span, Time};
+use iosdb_server::clock::{Clock, until};
 use rand::Rng;
 use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
-use runtime::clock::{Clock, until};
 use rustix::net::sockopt::set_socket_recv_buffer_size;
 use std::{
     io::{self, Read, Write},

@@ -6,11 +6,11 @@ use crate::{
     exit::Failure,
     output::{columns, data, line},
 };
-use checker::{
+use iosdb_checker::{
     history::History,
     linearize::{Verdict, judge},
 };
-use ios_core::time::{Span, Time};
+use iosdb_core::time::{Span, Time};
 use serde_json::{Value, json};
 use std::path::PathBuf;
 

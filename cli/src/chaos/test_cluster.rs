@@ -6,13 +6,13 @@ use super::{
     outcome::{FaultOutcome, RunError, failed},
     relay::Relay,
 };
-use ios_core::{
+use iosdb_core::{
     ids::Index,
     time::{Span, Time},
 };
+use iosdb_server::clock::{Clock, until};
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
-use runtime::clock::{Clock, until};
 use std::{
     ffi::OsString,
     sync::{

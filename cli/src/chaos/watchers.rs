@@ -4,11 +4,11 @@
 
 use super::claim_rules::Seen;
 use crate::exit::Failure;
-use ios_core::{
+use iosdb_core::{
     ids::Revision,
     time::{Span, Time},
 };
-use runtime::{
+use iosdb_server::{
     client::{Change, Store, StoreError},
     clock::{Clock, until},
 };

@@ -10,8 +10,8 @@ use crate::{
     output::notice,
     signals,
 };
-use ios_core::time::{Span, Time};
-use runtime::clock::{Clock, until};
+use iosdb_core::time::{Span, Time};
+use iosdb_server::clock::{Clock, until};
 use rustix::{
     net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg},
     process::{Pid, Signal, WaitOptions, getpid, kill_process, kill_process_group, setsid, wait},

@@ -20,7 +20,7 @@ use crate::{
     exit::{Exit, Failure},
 };
 use clap::Subcommand;
-use ios_core::time::{Span, Time};
+use iosdb_core::time::{Span, Time};
 use rustix::{
     io::retry_on_intr,
     net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, send, sendmsg},

@@ -3,8 +3,8 @@
 //! A subreaper becomes the parent of every orphan below it. So not even a daemon leaves its tree of processes.
 
 use crate::exit::Failure;
-use ios_core::time::Span;
-use runtime::clock::Clock;
+use iosdb_core::time::Span;
+use iosdb_server::clock::Clock;
 use rustix::process::{Pid, Signal, kill_process};
 use std::{collections::BTreeMap, fs, thread, time::Duration};
 

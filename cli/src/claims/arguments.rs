@@ -2,7 +2,7 @@
 
 use crate::arguments::{span_or_zero, ttl};
 use clap::{Args, Subcommand, value_parser};
-use ios_core::{client::recipes::PERMITS_MAX, time::Span};
+use iosdb_core::{client::recipes::PERMITS_MAX, time::Span};
 use std::ffi::OsString;
 
 #[derive(Subcommand, Clone, Debug)]

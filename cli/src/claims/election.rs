@@ -5,8 +5,8 @@ use crate::{
     exit::{Exit, Failure},
     output::{columns, data, field, line, notice},
 };
-use ios_core::client::recipes::Leader;
-use ios_gateway::export::insert_bytes;
+use iosdb_core::client::recipes::Leader;
+use iosdb_gateway::export::insert_bytes;
 use serde_json::{Map, Value};
 
 /// Prints who leads the election `name`, and returns the exit code.

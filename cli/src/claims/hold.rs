@@ -8,11 +8,11 @@ use crate::{
     output::notice,
     signals,
 };
-use ios_core::{
+use iosdb_core::{
     client::recipes::{Claim, ClaimOptions, End, Holding, Report, Target},
     time::{Span, Time},
 };
-use runtime::{
+use iosdb_server::{
     client::PipelinedClient,
     clock::{Clock, until},
 };

@@ -16,16 +16,16 @@ use crate::{
     signals,
 };
 use arguments::{ClaimCommand, Run};
-use ios_core::{
+use iosdb_core::{
     client::recipes::{End, Observer, Report, Target},
     time::Span,
 };
-use ios_gateway::backup::utc;
-use requests::Requests;
-use runtime::{
+use iosdb_gateway::backup::utc;
+use iosdb_server::{
     client::{PipelineOptions, PipelinedClient},
     clock::{Clock, unix_ns, until},
 };
+use requests::Requests;
 use std::{
     ffi::OsStr,
     os::unix::ffi::OsStrExt,

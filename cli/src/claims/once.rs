@@ -9,7 +9,7 @@ use crate::{
     output::notice,
     shell_commands::quoted,
 };
-use ios_core::{ids::LeaseId, service::store::Operation, time::Span};
+use iosdb_core::{ids::LeaseId, service::store::Operation, time::Span};
 
 /// The records are not below `NAME/`, where they would block the lock.
 const PREFIX: &[u8] = b".ios/once-per/";

@@ -12,12 +12,12 @@ use crate::{
     output::notice,
     signals,
 };
-use ios_core::{
+use iosdb_core::{
     ids::LeaseId,
     service::store::{Compare, Keys, Operation, Outcome, Relation, Target, Transaction},
     time::Span,
 };
-use runtime::{
+use iosdb_server::{
     client::PipelinedClient,
     clock::{Clock, until},
 };

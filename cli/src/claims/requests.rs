@@ -4,14 +4,14 @@ use crate::{
     exit::{Exit, Failure},
     kv_commands::outcome_of,
 };
-use ios_core::{
+use iosdb_core::{
     client::{self, Ask},
     ids::LeaseId,
     message::ReadMode,
     service::store::{List, Operation, Outcome, Problem, Reply, codec::encode_list},
     time::Span,
 };
-use runtime::client::PipelinedClient;
+use iosdb_server::client::PipelinedClient;
 
 #[derive(Clone, Copy)]
 pub struct Requests<'a> {

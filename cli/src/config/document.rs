@@ -8,7 +8,7 @@
 //! may be left out.
 
 use super::values::{Size, TomlValue};
-use ios_core::spelling::nearest;
+use iosdb_core::spelling::nearest;
 use std::{borrow::Cow, cell::RefCell, fmt};
 use toml::{
     Spanned,

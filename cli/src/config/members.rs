@@ -4,7 +4,7 @@ use super::{
     document::{ConfigError, Document, Section},
     values::{TomlValue, quoted},
 };
-use ios_core::{
+use iosdb_core::{
     ids::NodeId,
     membership::Addresses,
     message::{check_address, is_wildcard},

@@ -16,12 +16,12 @@ mod reference;
 mod values;
 
 pub use document::{ConfigError, Origin, ResolvedSetting};
-pub use ios_core::message::check_address;
+pub use iosdb_core::message::check_address;
 pub use members::{Listen, Member};
 pub use values::Replace;
 
 use document::{Document, Section};
-use ios_core::{
+use iosdb_core::{
     configuration::{Configuration, ConfigurationDraft, ConfigurationError},
     ids::NodeId,
     membership::{Addresses, Roster},
@@ -30,9 +30,9 @@ use ios_core::{
     service::{Application, store::Store},
     time::Span,
 };
-use ios_gateway::Version;
+use iosdb_gateway::Version;
+use iosdb_server::{disk::Persistence, etcd::tls::TlsFiles, server::ClientLimits};
 use members::{addresses, check_listen, read_members};
-use runtime::{disk::Persistence, etcd::tls::TlsFiles, server::ClientLimits};
 use std::{collections::BTreeMap, path::Path};
 use values::{ClientsMax, ClientsMemory, LeaseSetting, OptionalPath, StateMax, UnsafePersistence};
 

@@ -25,7 +25,7 @@ use super::{
     values::quoted,
 };
 use crate::shell_commands;
-use runtime::disk::Persistence;
+use iosdb_server::disk::Persistence;
 use std::path::Path;
 
 /// Sections that identify a file of the prototype. `unsafe` is missing because `ios.toml` has it too.
@@ -278,7 +278,7 @@ fn peer_and_client(address: &str) -> Option<(String, String)> {
 }
 
 fn delegate(entry: &IniEntry<'_>) -> Result<String, ConfigError> {
-    let most = ios_core::quorum::MEMBERS_MAX as i64;
+    let most = iosdb_core::quorum::MEMBERS_MAX as i64;
     Ok(match entry.number(-1, most)? {
         -1 => "forwarder".to_owned(),
         0 => "none".to_owned(),
@@ -297,7 +297,7 @@ fn persistence<'e>(entry: &'e IniEntry<'_>) -> Result<&'e str, ConfigError> {
 mod tests {
     use super::*;
     use expect_test::{Expect, expect};
-    use ios_core::{
+    use iosdb_core::{
         options::{self, Delegate, Participant, Thrifty},
         time::Span,
     };

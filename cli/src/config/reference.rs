@@ -2,9 +2,9 @@
 //! errors, meanings from the doc comments of the fields, so the page cannot differ from the code.
 
 use super::ClusterFile;
-use ios_core::time::Span;
+use iosdb_core::time::Span;
 
-/// The rest of the page is written by `UPDATE_EXPECT=1 cargo test -p cli reference`.
+/// The rest of the page is written by `UPDATE_EXPECT=1 cargo test -p iosdb reference`.
 const HEADING: &str = "\n## All settings\n";
 
 const CONFIGURATION: &str = include_str!("../../../core/src/configuration.rs");

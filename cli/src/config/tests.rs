@@ -2,7 +2,7 @@
 
 use super::*;
 use expect_test::{Expect, expect};
-use ios_core::{
+use iosdb_core::{
     configuration::Lease,
     options::{Delegate, JournalOptions, Participant, Seal, Thrifty},
     quorum::QuorumSpec,

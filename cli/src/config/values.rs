@@ -1,6 +1,6 @@
 //! How each type of setting is written in TOML, and which values it accepts.
 
-use ios_core::{
+use iosdb_core::{
     configuration::{Lease, NoLease},
     options::{Delegate, Participant, Seal, Thrifty},
     quorum::QuorumSpec,
@@ -8,8 +8,8 @@ use ios_core::{
     time::Span,
     units,
 };
-use ios_gateway::Version;
-use runtime::disk::Persistence;
+use iosdb_gateway::Version;
+use iosdb_server::disk::Persistence;
 use std::{fmt, path::PathBuf};
 use toml::de::DeValue;
 

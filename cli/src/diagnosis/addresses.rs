@@ -8,8 +8,8 @@ use crate::{
     members::Member,
     shell_commands::{find_listener, quoted},
 };
-use ios_core::{ids::NodeId, message::Report};
-use runtime::conditions::LISTENS_ON_LOOPBACK;
+use iosdb_core::{ids::NodeId, message::Report};
+use iosdb_server::conditions::LISTENS_ON_LOOPBACK;
 
 pub(super) const DIFFER: &str = "addresses-differ";
 

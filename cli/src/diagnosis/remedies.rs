@@ -1,11 +1,11 @@
-//! The next step for each of the [conditions](runtime::conditions) that a member sees by itself.
+//! The next step for each of the [conditions](iosdb_server::conditions) that a member sees by itself.
 
 use super::{
     Subject,
     advice::{Advice, replace, replace_in_words, restart, running},
 };
 use crate::{members::leader_of, shell_commands::quoted};
-use ios_core::message::{Report, Storage};
+use iosdb_core::message::{Report, Storage};
 
 const CONTINUES: &str = "the member continues by itself";
 

@@ -1,7 +1,7 @@
 //! Members of a healthy cluster of two, for tests that then change one report.
 
 use crate::members::{Member, StartInfo};
-use ios_core::{
+use iosdb_core::{
     ids::{ClusterId, Incarnation, Index, NodeId, Revision, View},
     message::{Filled, Host, Launch, Report, Status},
     time::{Span, Time},

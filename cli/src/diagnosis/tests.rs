@@ -4,7 +4,7 @@ use super::{
     sample::{member, silent},
     *,
 };
-use ios_core::{
+use iosdb_core::{
     ids::{ClusterId, Index, NodeId, View},
     message::Filled,
 };

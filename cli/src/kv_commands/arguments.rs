@@ -6,7 +6,7 @@ use crate::{
     exit::{Exit, Failure},
 };
 use clap::{Args, Subcommand};
-use ios_core::{ids::LeaseId, service::store::Attach, time::Span};
+use iosdb_core::{ids::LeaseId, service::store::Attach, time::Span};
 use std::{ffi::OsString, os::unix::ffi::OsStrExt, path::PathBuf};
 
 #[derive(Subcommand, Clone, Debug)]

@@ -1,4 +1,4 @@
-//! `ios export` and `ios import`: keys and values as lines of JSON, in the format of [`ios_gateway::export`].
+//! `ios export` and `ios import`: keys and values as lines of JSON, in the format of [`iosdb_gateway::export`].
 //!
 //! An import checks the whole file before it writes anything.
 
@@ -15,7 +15,7 @@ use crate::{
     temp_dir,
 };
 use bytes::Bytes;
-use ios_core::{
+use iosdb_core::{
     ids::{LeaseId, Revision},
     service::{
         Access,
@@ -27,11 +27,11 @@ use ios_core::{
     },
     time::Span,
 };
-use ios_gateway::{
+use iosdb_gateway::{
     backup,
     export::{self, FORMAT},
 };
-use runtime::client::find_cluster;
+use iosdb_server::client::find_cluster;
 use serde::Deserialize;
 use serde_json::json;
 use std::{

@@ -25,7 +25,7 @@ use crate::{
     signals,
 };
 use bytes::Bytes;
-use ios_core::{
+use iosdb_core::{
     ids::{LeaseId, Revision},
     service::{
         Access,
@@ -37,7 +37,7 @@ use ios_core::{
     },
     time::{Span, Time},
 };
-use ios_gateway::{
+use iosdb_gateway::{
     client::CallError,
     messages::mvccpb::{Event, KeyValue, event::EventType},
 };

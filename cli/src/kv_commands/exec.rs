@@ -8,11 +8,11 @@ use crate::{
     output::notice,
     signals,
 };
-use ios_core::{
+use iosdb_core::{
     ids::Revision,
     time::{Span, Time},
 };
-use runtime::clock::Clock;
+use iosdb_server::clock::Clock;
 use std::{
     ffi::{OsStr, OsString},
     os::unix::ffi::OsStringExt,

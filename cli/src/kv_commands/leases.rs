@@ -8,7 +8,7 @@ use crate::{
     output::{columns, data, line, notice},
     signals,
 };
-use ios_core::{
+use iosdb_core::{
     ids::LeaseId,
     service::store::{
         List, Operation, Outcome, Problem, Reply,
@@ -18,7 +18,7 @@ use ios_core::{
     },
     time::{Span, Time},
 };
-use runtime::clock::{Clock, until};
+use iosdb_server::clock::{Clock, until};
 use serde_json::Value;
 
 /// The pause after a failed refresh. Most failures come when `--timeout` has passed, and the lease may soon end.

@@ -10,7 +10,7 @@ use crate::{
     output::{aligned, data, field, line, notice},
 };
 use bytes::Bytes;
-use ios_core::{
+use iosdb_core::{
     ids::Revision,
     service::{
         Access,

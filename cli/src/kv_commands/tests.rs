@@ -4,7 +4,7 @@ use super::*;
 use arguments::{Prefix, Selection};
 use bytes::Bytes;
 use expect_test::{Expect, expect};
-use ios_core::{
+use iosdb_core::{
     ids::Index,
     service::{Applied, BRIEF_MAX, Service, store::Store},
     time::Time,

@@ -7,7 +7,7 @@ use crate::{
     exit::{Exit, Failure},
     output::{columns, data, line},
 };
-use ios_core::service::{
+use iosdb_core::service::{
     Access,
     store::{List, Outcome, Pair, paging, text},
 };

@@ -9,7 +9,7 @@ use crate::{
     signals,
 };
 use bytes::Bytes;
-use ios_core::{
+use iosdb_core::{
     client::WatchEnd,
     ids::Revision,
     message::Refusal,
@@ -19,7 +19,7 @@ use ios_core::{
     },
     time::Span,
 };
-use runtime::client::Watched;
+use iosdb_server::client::Watched;
 use serde_json::{Map, Value};
 use std::{ffi::OsStr, os::unix::ffi::OsStrExt};
 

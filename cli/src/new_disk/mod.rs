@@ -19,14 +19,14 @@ use crate::{
     members::{ask_all, leader, statuses},
     shell_commands::ServeCommand,
 };
-use ios_core::{
+use iosdb_core::{
     configuration::Configuration,
     ids::{NodeId, NodeSet},
     membership::Edit,
     message::Status,
     time::Span,
 };
-use runtime::{
+use iosdb_server::{
     client::ask_status,
     clock::Clock,
     directory::Directory,

@@ -5,7 +5,7 @@
 //! silence may be longer than this.
 
 use crate::member::LEARNER;
-use ios_core::{
+use iosdb_core::{
     ids::{NodeId, NodeSet},
     message::Status,
     quorum::QuorumSystem,
@@ -70,7 +70,7 @@ impl Silence {
 mod tests {
     use super::{Observation::*, *};
     use crate::{config::ClusterFile, diagnosis::sample::member};
-    use ios_core::ids::ClusterId;
+    use iosdb_core::ids::ClusterId;
 
     /// The second at which a silence of a minute is complete, with one observation at each of these seconds.
     fn complete_at(seconds: impl IntoIterator<Item = u64>, seen: impl Fn(u64) -> Observation) -> Option<u64> {

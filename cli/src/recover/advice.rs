@@ -8,7 +8,7 @@ use crate::{
     members::{Member, StartInfo},
     shell_commands::{program, quoted},
 };
-use ios_core::{configuration::Configuration, ids::NodeSet, message::Storage};
+use iosdb_core::{configuration::Configuration, ids::NodeSet, message::Storage};
 
 /// `None` if the members whose data directory exists, or may exist, contain a quorum of each phase.
 pub fn lost_quorum(global: &Global, members: &[Member]) -> Option<Finding> {
@@ -46,7 +46,7 @@ fn recover_from_others(gone: NodeSet, members: &[Member]) -> Finding {
         machines => format!(" Seal those of {machines} there, and copy them to one machine for the last command."),
     };
     Finding {
-        name: runtime::conditions::NO_LEADER.name,
+        name: iosdb_server::conditions::NO_LEADER.name,
         member: None,
         now: true,
         what: format!("nothing is committed: the data of {} is gone, and the others are no quorum", names(gone)),
@@ -62,7 +62,7 @@ fn recover_from_others(gone: NodeSet, members: &[Member]) -> Finding {
 mod tests {
     use super::*;
     use crate::diagnosis::sample::{member, silent};
-    use ios_core::ids::NodeId;
+    use iosdb_core::ids::NodeId;
 
     #[test]
     fn the_disks_that_are_left_are_sealed_where_they_are() {

@@ -2,7 +2,7 @@
 
 use crate::arguments::node;
 use clap::{Args, Subcommand};
-use ios_core::ids::NodeId;
+use iosdb_core::ids::NodeId;
 use std::path::PathBuf;
 
 #[derive(Subcommand, Clone, Debug)]

@@ -2,7 +2,7 @@
 //!
 //! There are three steps: `seal` on every machine whose disk is left, `build` with all these disks, and `ios restore`
 //! for every member of the new cluster. Each command prints the next one. `build` writes a backup and no data
-//! directory, so that there is one way from a state to a cluster, for any number of members. [`ios_core::recover`] has
+//! directory, so that there is one way from a state to a cluster, for any number of members. [`iosdb_core::recover`] has
 //! the reasons why nothing acknowledged is lost, or says up to which index everything is certain.
 
 pub mod advice;
@@ -19,14 +19,14 @@ use crate::{
     shell_commands::{absolute_text, program, quoted},
 };
 use arguments::{Build, Recover};
-use ios_core::{
+use iosdb_core::{
     ids::{ClusterId, NodeId, NodeSet},
     journal::{Identity, JournalError},
     recover::{Recovery, Remains, identity_in},
     service::Application,
 };
-use ios_gateway::backup::{Head, utc};
-use runtime::{
+use iosdb_gateway::backup::{Head, utc};
+use iosdb_server::{
     directory::Directory,
     server::{self, ServerError},
 };

@@ -2,7 +2,7 @@
 
 use crate::{arguments::Arguments, connection::Connection, output::is_unprintable};
 use clap::{Command, CommandFactory};
-use ios_core::service::{
+use iosdb_core::service::{
     Access, Application,
     store::{Keys, Operation, Outcome, Part, Range, Reply, request::encode},
 };
@@ -189,7 +189,7 @@ impl Completer for LineHelper {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ios_core::service::store::text::words;
+    use iosdb_core::service::store::text::words;
 
     #[test]
     fn a_completed_key_is_read_back_as_that_key() {

@@ -11,7 +11,7 @@ use crate::{
     signals,
 };
 use clap::{CommandFactory, error::ErrorKind};
-use ios_core::{
+use iosdb_core::{
     service::{
         application::Invalid,
         store::text::{self, VERBS},

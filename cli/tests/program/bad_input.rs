@@ -1,7 +1,7 @@
 //! Wrong input from operators and from the network: a clear error or a closed connection, and all members stay alive.
 
 use crate::fixture::{Cluster, IOS, clean, eventually, own_address};
-use ios_core::{
+use iosdb_core::{
     ids::{ClusterId, NodeId},
     message::{ClientRequest, ClientResponse, ClusterFacts, PeerMessage},
     wire::{Encoder, FrameReader, Framed, SmallPayloads},
@@ -318,7 +318,7 @@ fn noise_on_both_ports_ends_in_closed_connections_only() {
         for address in [cluster.peer_address(id), cluster.client_address(id)] {
             closed(address, &noise);
             closed(address, &noise[1..]);
-            closed(address, &huge(&PeerMessage::PreVote { view: ios_core::ids::View::ZERO }));
+            closed(address, &huge(&PeerMessage::PreVote { view: iosdb_core::ids::View::ZERO }));
             closed(address, &huge(&ClientRequest::Status { tag: 1 }));
             closed(address, b"GET / HTTP/1.1\r\nHost: ios\r\n\r\n");
             closed(address, &[0xb5; 64]);

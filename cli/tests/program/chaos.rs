@@ -1,7 +1,7 @@
 //! `ios chaos`: a short run with four faults, and its errors for wrong arguments.
 
 use crate::fixture::{IOS, clean};
-use checker::{
+use iosdb_checker::{
     history::{History, Outcome},
     linearize::judge,
 };
@@ -45,7 +45,7 @@ fn a_short_run_injects_four_faults_and_checks_the_history() {
     assert!(judge(&history).is_ok() && history.operations().len() as u64 >= done);
     let swapped = history.operations().iter().position(|operation| {
         let Outcome::Done { answers, .. } = &operation.outcome else { return false };
-        answers.iter().any(|answer| matches!(answer, checker::history::Answer::Written { .. }))
+        answers.iter().any(|answer| matches!(answer, iosdb_checker::history::Answer::Written { .. }))
     });
     let id = format!("\"id\":{},", swapped.expect("a write was done"));
     let lied = |line: &str| match line.contains("\"event\":\"ok\"") && line.contains(&id) {

@@ -1,7 +1,7 @@
 //! Too many or misbehaving clients: a member refuses them with a reason and serves all others.
 
 use crate::fixture::{Cluster, IOS, assert_success, clean, eventually};
-use ios_core::{message::ClientRequest, wire::Encoder};
+use iosdb_core::{message::ClientRequest, wire::Encoder};
 use serde_json::Value;
 use std::{
     fs::File,

@@ -2,19 +2,19 @@
 //! history is linearizable, and no acknowledged write is lost after all three members are killed at once.
 
 use crate::fixture::{Cluster, TIMEOUT, eventually};
-use checker::{
+use iosdb_checker::{
     history::{
         self, Answer, Data, History, LeftOut, Verb,
         store::{self, encode_request},
     },
     linearize::{Verdict, judge},
 };
-use ios_core::{
+use iosdb_core::{
     client::{ClientOptions, Outcome},
     service::Access,
     time::Span,
 };
-use runtime::{client::BlockingClient, clock::Clock};
+use iosdb_server::{client::BlockingClient, clock::Clock};
 use rustix::process::Signal;
 use std::{
     sync::{

@@ -4,7 +4,7 @@ use crate::{
     fixture::{Cluster, IOS, eventually, shell},
     members::{listed, voters},
 };
-use runtime::directory::Directory;
+use iosdb_server::directory::Directory;
 use std::{fs, time::Duration};
 
 /// Stops a follower and deletes its data. Returns it and the leader.

@@ -2,7 +2,7 @@
 //! dies.
 
 use crate::fixture::{Cluster, IOS, assert_success, clean, eventually};
-use ios_core::{
+use iosdb_core::{
     client::{ClientOptions, Outcome},
     service::{
         Access,
@@ -10,7 +10,7 @@ use ios_core::{
     },
     time::Span,
 };
-use runtime::client::BlockingClient;
+use iosdb_server::client::BlockingClient;
 use std::process::{Command, Output};
 
 /// The ids of a follower and of the leader.

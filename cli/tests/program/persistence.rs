@@ -1,7 +1,7 @@
 //! Every persistence mode: a member that is killed three times has all acknowledged writes, over many log segments.
 
 use crate::fixture::{Cluster, eventually};
-use ios_core::{
+use iosdb_core::{
     client::{ClientOptions, Outcome},
     service::{
         Access,
@@ -9,7 +9,7 @@ use ios_core::{
     },
     time::Span,
 };
-use runtime::{client::BlockingClient, disk::Persistence};
+use iosdb_server::{client::BlockingClient, disk::Persistence};
 use std::fs;
 
 /// Writes between two kills: far more than a segment holds.

@@ -7,8 +7,8 @@ use crate::{
     fixture::{Cluster, eventually},
     readme::lines,
 };
-use ios_core::time::Span;
-use runtime::client::{Hold, Leader, Operation, Store, StoreError, Transaction};
+use iosdb_core::time::Span;
+use iosdb_server::client::{Hold, Leader, Operation, Store, StoreError, Transaction};
 use rustix::process::Signal;
 use std::{thread, time::Duration};
 
@@ -30,7 +30,7 @@ fn a_lock_excludes_others_and_its_condition_fails_after_it() {
     let write = |value| Transaction::default().when(first.condition()).then(Operation::put(b"guarded", value));
     assert!(store.commit(&write(b"1")).unwrap().held);
     let late = {
-        let condition = runtime::client::Fence { key: key.into(), token };
+        let condition = iosdb_server::client::Fence { key: key.into(), token };
         thread::scope(|scope| {
             let waiting = scope.spawn(|| store.lock(b"job").acquire().unwrap());
             assert!(first.release());

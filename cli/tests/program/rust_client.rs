@@ -6,8 +6,8 @@ mod jobs;
 mod tickets;
 
 use crate::fixture::{Cluster, eventually};
-use ios_core::{client::WhyNotDone, ids::Revision, service::store::Problem, time::Span};
-use runtime::client::{Changes, Compare, Operation, Store, StoreError, Transaction};
+use iosdb_core::{client::WhyNotDone, ids::Revision, service::store::Problem, time::Span};
+use iosdb_server::client::{Changes, Compare, Operation, Store, StoreError, Transaction};
 
 const TIMEOUT: Span = Span::secs(15);
 

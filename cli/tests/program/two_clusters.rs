@@ -1,7 +1,7 @@
 //! A foreign cluster at the address of a dead member: no client mixes the two, even while other members are down.
 
 use crate::fixture::{Cluster, IOS, assert_success, clean, eventually};
-use ios_core::{
+use iosdb_core::{
     client::{ClientOptions, Outcome},
     service::{
         Access,
@@ -9,7 +9,7 @@ use ios_core::{
     },
     time::Span,
 };
-use runtime::client::BlockingClient;
+use iosdb_server::client::BlockingClient;
 use rustix::process::Signal;
 use std::{
     process::{Command, Output, Stdio},

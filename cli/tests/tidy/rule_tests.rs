@@ -3,7 +3,7 @@
 use crate::{faults, pages, rules, tree::Tree};
 
 const CORE: &str =
-    "[package]\nname = \"ios-core\"\n[dependencies]\nbytes.workspace = true\n[lints]\nworkspace = true\n";
+    "[package]\nname = \"iosdb-core\"\n[dependencies]\nbytes.workspace = true\n[lints]\nworkspace = true\n";
 
 fn manifest(name: &str, dependencies: &[&str]) -> String {
     let uses: String = dependencies.iter().map(|name| format!("{name}.workspace = true\n")).collect();
@@ -22,14 +22,14 @@ fn tidy() -> Tree {
         ("clippy.toml", ""),
         (
             "ARCHITECTURE.md",
-            "```\nios-core ->\nsim      -> ios-core\n```\nSee `core/src/lib.rs`, `core/` and `scenarios/*.ios`.\n\n\
+            "```\nios-core ->\nsim      -> iosdb-core\n```\nSee `core/src/lib.rs`, `core/` and `scenarios/*.ios`.\n\n\
              ## Recipes\n| to add | go to |\n| - | - |\n| a crate | `core/src/lib.rs`: `extern crate` |\n",
         ),
         ("README.md", "```sh\ncargo test --workspace\n```\n"),
         (".ci/run", "step tests cargo test --workspace\n"),
         ("scenarios/calm.ios", "ios-scenario 1\n# Nothing happens.\nexpect ok   # as always\n"),
     ]);
-    tree.files.insert("sim/Cargo.toml".to_string(), manifest("sim", &["ios-core"]));
+    tree.files.insert("sim/Cargo.toml".to_string(), manifest("sim", &["iosdb-core"]));
     let wide = "x".repeat(130);
     let unbroken = format!("//! What cannot be broken.\n//! | {wide} |\nconst A: &str = r#\"{wide}\n{wide}\"#;\n");
     tree.files.insert("sim/src/wide.rs".to_string(), unbroken);
@@ -66,7 +66,7 @@ fn every_rule_fires() {
     let long = format!("//! {}\n", "x".repeat(117));
     let half_done = concat!("//! Half done.\nfn f() {\n    to", "do!()\n}\n");
     let skipped = concat!("//! Skipped.\n#[test]\n#[ign", "ore = \"slow\"]\nfn f() {}\n");
-    let own_version = manifest("sim", &["ios-core"]).replace("ios-core.workspace = true", "ios-core = \"1\"");
+    let own_version = manifest("sim", &["iosdb-core"]).replace("iosdb-core.workspace = true", "iosdb-core = \"1\"");
     let after = format!("//! Quotes.\nconst A: &str = r#\"a\n\"#;\n{}\n", "x".repeat(121));
     let page = page_of_faults();
     let broken = |what: &str, by: &str| page.replacen(what, by, 1);
@@ -99,10 +99,15 @@ fn every_rule_fires() {
         (rules::linter_files, "core/clippy.toml", "", "one linter file"),
         (rules::manifests, "sim/Cargo.toml", "[package]\nname = \"sim\"\npublish = false\n", "inherit"),
         (rules::manifests, "cli/Cargo.toml", &manifest("cli", &[]).replace("publish = false", ""), "is not `publish"),
-        (rules::manifests, "sim/Cargo.toml", &own_version, "ios-core is not taken from the workspace"),
-        (rules::arrows, "runtime/Cargo.toml", &manifest("runtime", &["sim"]), "runtime must not depend on sim"),
-        (rules::arrows, "runtime/Cargo.toml", &manifest("runtime", &[]), "lacks the arrow `runtime ->`"),
-        (rules::arrows, "ARCHITECTURE.md", "ios-core -> sim\n", "draws `ios-core -> sim`, which is not so"),
+        (rules::manifests, "sim/Cargo.toml", &own_version, "iosdb-core is not taken from the workspace"),
+        (
+            rules::arrows,
+            "runtime/Cargo.toml",
+            &manifest("iosdb-server", &["sim"]),
+            "iosdb-server must not depend on sim",
+        ),
+        (rules::arrows, "runtime/Cargo.toml", &manifest("iosdb-server", &[]), "lacks the arrow `iosdb-server ->`"),
+        (rules::arrows, "ARCHITECTURE.md", "iosdb-core -> sim\n", "draws `iosdb-core -> sim`, which is not so"),
         (pages::named_files, "README.md", "see `core/src/gone.rs`\n", "names core/src/gone.rs"),
         (pages::named_files, "docs/a.md", "see [it](../README.md#b) and [c](d.md)\n", "a.md: links to d.md"),
         (pages::named_files, "docs/a.md", "[it]: ../core/src/gone.rs\n", "links to ../core/src/gone.rs"),
@@ -118,7 +123,7 @@ fn every_rule_fires() {
         (faults::prototype_faults, "sim/src/f.rs", helper, "fault 2 names sim/src/f.rs::f02_it_stays_away, which"),
         (faults::prototype_faults, "sim/src/g.rs", stray, "g.rs::f07_nobody_knows is named after fault 7, whose"),
         (faults::prototype_faults, "core/tests/golden/f03_a.txt", "So.\n", "golden/f03_a.txt is named after fault 3"),
-        (rules::gate, ".ci/run", "cargo test -p cli\n", ".ci/run: does not run"),
+        (rules::gate, ".ci/run", "cargo test -p iosdb\n", ".ci/run: does not run"),
     ];
     for (rule, path, text, said) in cases {
         let problems = check(rule, path, text);

@@ -155,7 +155,7 @@ pub fn manifests(tree: &Tree) -> Vec<String> {
             problems.push(format!("{name}: does not inherit the workspace's lints"));
         }
         let publish = manifest["package"].get("publish").and_then(toml::Value::as_bool);
-        if name != "ios-core" && publish != Some(false) {
+        if name != "iosdb-core" && publish != Some(false) {
             problems.push(format!("{name}: is not `publish = false`"));
         }
         for (dependency, _) in dependencies(&manifest).filter(|(_, spec)| spec.get("workspace").is_none()) {
@@ -176,15 +176,7 @@ pub fn arrows(tree: &Tree) -> Vec<String> {
             dependencies(manifest).map(|(used, _)| used).filter(|used| names.contains(used.as_str())).collect();
         for used in &used {
             let (from, to) = (name.as_str(), used.as_str());
-            let allowed: &[&str] = match from {
-                "ios-core" => &[],
-                "checker" | "ios-gateway" => &["ios-core"],
-                "runtime" => &["ios-core", "ios-gateway"],
-                "sim" => &["checker", "ios-core"],
-                // Programs and tests may use every library.
-                _ => &["checker", "ios-core", "ios-gateway", "runtime", "sim"],
-            };
-            if !allowed.contains(&to) {
+            if !may_depend(from, to) {
                 problems.push(format!("{from} must not depend on {to}: arrows point toward the core"));
             }
         }
@@ -202,6 +194,22 @@ pub fn arrows(tree: &Tree) -> Vec<String> {
     problems
         .extend(drawn.difference(&expected).map(|arrow| format!("ARCHITECTURE.md draws `{arrow}`, which is not so")));
     problems
+}
+
+/// The client never depends on the server, and the server never on the checker.
+fn may_depend(from: &str, to: &str) -> bool {
+    let allowed: &[&str] = match from {
+        "iosdb-core" => &[],
+        "iosdb-store" | "iosdb-net" => &["core"],
+        "iosdb-checker" | "iosdb-gateway" => &["core", "store"],
+        "iosdb-client" => &["core", "store", "net"],
+        "iosdb-server" => &["core", "store", "net", "gateway", "client"],
+        "iosdb-sim" => &["core", "store", "checker"],
+        "sim" => &["core", "store", "checker", "sim"],
+        // Programs and tests may use every library.
+        _ => return true,
+    };
+    to.strip_prefix("iosdb-").is_some_and(|to| allowed.contains(&to))
 }
 
 /// A committed scenario is a regression test, so it passes; what fails lives in a folder that is not committed.

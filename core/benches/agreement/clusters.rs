@@ -1,7 +1,7 @@
 //! Clusters in one thread, with disks and a network that cost nothing, so that only the core is measured.
 
 use bytes::Bytes;
-use ios_core::{
+use iosdb_core::{
     Node, NodeConfig,
     batch::Command,
     configuration::{Configuration, ConfigurationDraft, ConfigurationHistory, Stretch},

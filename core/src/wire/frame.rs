@@ -230,7 +230,7 @@ pub fn decode_frame<M: Framed>(frame: &Bytes) -> Result<M, FrameError> {
 /// leaves.
 ///
 /// ```
-/// use ios_core::{message::ClientRequest, wire::{Encoder, FrameReader, SmallPayloads}};
+/// use iosdb_core::{message::ClientRequest, wire::{Encoder, FrameReader, SmallPayloads}};
 /// let mut encoder = Encoder::default();
 /// let received = encoder.encode(&ClientRequest::Status { tag: 7 }).unwrap().concat();
 /// let (mut reader, mut payloads) = (FrameReader::<ClientRequest>::default(), SmallPayloads::default());

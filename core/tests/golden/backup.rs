@@ -1,7 +1,7 @@
 //! Copies the state of a node as `ios backup` does, and formats disks with it as `ios restore` does.
 
 use crate::{cluster::Cluster, disk::Disk};
-use ios_core::{
+use iosdb_core::{
     backup::{Restoration, RestoredLeases},
     configuration::ConfigurationHistory,
     ids::{NodeId, OpId},

@@ -2,7 +2,7 @@
 
 use crate::{backup::Backup, disk::Disk, ledger::Ledger};
 use bytes::Bytes;
-use ios_core::{
+use iosdb_core::{
     Node, NodeConfig,
     configuration::{Configuration, ConfigurationDraft},
     ids::{ConnectionId, DiskNonce, NodeId, NodeSet, OpId, Sequence, SessionId},

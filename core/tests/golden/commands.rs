@@ -60,7 +60,7 @@ use crate::{
     cluster::{Cluster, Letter},
     forge, recover,
 };
-use ios_core::{
+use iosdb_core::{
     ids::{Index, NodeId, OpId, Sequence},
     interface::{DiskError, DiskResult, Input},
     membership::{Addresses, Disk, Edit, EditError, Setting},

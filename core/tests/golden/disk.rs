@@ -1,6 +1,6 @@
 //! A disk whose operations complete when the script says so, and whose content can be damaged.
 
-use ios_core::{
+use iosdb_core::{
     ids::{Index, OpId},
     interface::{DiskAction, DiskResult, FileId, ReadDisk},
     journal::{Extent, Fact, extents},

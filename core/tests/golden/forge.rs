@@ -1,6 +1,6 @@
 //! Forged messages, as a stranger, a faulty member or a damaged link may produce them.
 
-use ios_core::{
+use iosdb_core::{
     ids::{Digest, DiskNonce, Incarnation, Index, NodeId, View},
     message::{LinkRefusal, PeerMessage, Promise},
 };

@@ -1,6 +1,6 @@
 //! Readable names for batches, and the invariants that no script may violate.
 
-use ios_core::{
+use iosdb_core::{
     batch::{Batch, Command},
     ids::{ClusterId, Digest, Index, NodeId, View},
     interface::{Note, Output},

@@ -1,7 +1,7 @@
 //! Seals disks and rebuilds a state from them, as `ios recover` does.
 
 use crate::{backup::Backup, cluster::Cluster, commands::parse_node};
-use ios_core::{
+use iosdb_core::{
     ids::{Index, NodeId, NodeSet, OpId},
     journal,
     recover::{Recovery, Remains},

@@ -3,7 +3,7 @@
 //! `level-1.txt` and the others are data directories, written by the first program with that level. They must never
 //! change. Parts that are not listed are zero.
 
-use ios_core::{
+use iosdb_core::{
     Node, NodeConfig, OpenError,
     batch::Batch,
     configuration::{Configuration, ConfigurationDraft},

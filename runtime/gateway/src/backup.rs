@@ -12,7 +12,7 @@
 //!
 //! `ios-backup-1` is only read. It has the whole snapshot, with its length and hash in the first line.
 
-use ios_core::{
+use iosdb_core::{
     backup::Filter,
     ids::{ClusterId, Index, NodeId, Revision},
     service::snapshot::BadSnapshot,

@@ -15,7 +15,7 @@
 //! sends such headers too, but in combinations that no page can cause.
 
 use http::{HeaderValue, Method, Request, header::HOST};
-use ios_core::service::Access;
+use iosdb_core::service::Access;
 use std::{collections::BTreeSet, net::IpAddr};
 
 /// Host names by which browsers may address this member, besides `localhost` and IP addresses.

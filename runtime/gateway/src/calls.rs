@@ -13,7 +13,7 @@ use crate::{
     version::Version,
 };
 use bytes::Bytes;
-use ios_core::{
+use iosdb_core::{
     client::{Ask, Outcome},
     ids::{NodeId, Revision},
     membership::Edit,

@@ -3,7 +3,7 @@
 //! Clients compare the whole text of an error, so none of these may change.
 
 use http::StatusCode;
-use ios_core::{
+use iosdb_core::{
     client::{WhyNotDone, WhyUnknown},
     message::{AlarmKind, Refusal},
     service::store::Problem,

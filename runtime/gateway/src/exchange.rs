@@ -13,7 +13,7 @@ use http::{
     HeaderValue, Request, Response, StatusCode,
     header::{ALLOW, CONTENT_TYPE},
 };
-use ios_core::service::Access;
+use iosdb_core::service::Access;
 use serde_json::json;
 use std::collections::VecDeque;
 

@@ -9,7 +9,7 @@
 //! Keys are in order, and the last line tells that nothing is missing. Bytes that are not UTF-8 are written in
 //! hexadecimal.
 
-use ios_core::{
+use iosdb_core::{
     ids::{ClusterId, LeaseId, Revision},
     service::store::Pair,
     time::Span,

@@ -10,7 +10,7 @@ use crate::{
 };
 use bytes::Bytes;
 use http::{Request, Response};
-use ios_core::{
+use iosdb_core::{
     client::Outcome,
     message::{ClientResponse, Filled, Refusals},
     time::Time,

@@ -8,7 +8,7 @@ use crate::{browsers::Names, error::Error, http1, http2, shared_replies::SharedR
 use bytes::{Buf, Bytes, BytesMut};
 use http::{Request, Response, StatusCode};
 use hyper::rt::{Read, ReadBufCursor, Write};
-use ios_core::time::{Span, Time};
+use iosdb_core::time::{Span, Time};
 use std::{
     cell::RefCell,
     io,

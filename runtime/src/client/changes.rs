@@ -2,7 +2,7 @@
 
 use super::{PendingWatch, StoreError, Value, Watched};
 use bytes::Bytes;
-use ios_core::{
+use iosdb_core::{
     client::{WatchEnd, WhyNotDone},
     ids::Revision,
     service::store::{Event, List},

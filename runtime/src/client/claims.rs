@@ -5,7 +5,7 @@
 use super::{PipelinedClient, RunningRecipe, Store, StoreError};
 use crate::clock::{Clock, until};
 use bytes::Bytes;
-use ios_core::{
+use iosdb_core::{
     client::{
         WhyNotDone,
         recipes::{Claim, ClaimOptions, End, Fence, Holding, Leader, Observer, RecipeInput, Report, Target},
@@ -27,8 +27,8 @@ const TTL: Span = Span::secs(10);
 /// A lock, or a semaphore, of a [`Store`]. Of all clients that use the same name, one holds it at a time.
 ///
 /// ```no_run
-/// # use ios_core::time::Span;
-/// # use runtime::client::{Operation, Store, StoreError, Transaction};
+/// # use iosdb_core::time::Span;
+/// # use iosdb_server::client::{Operation, Store, StoreError, Transaction};
 /// # fn run(store: &Store) -> Result<(), StoreError> {
 /// let lock = store.lock(b"report").within(Span::secs(30)).acquire()?;
 /// let write = Transaction::default().when(lock.condition()).then(Operation::put(b"report/last", b"42"));
@@ -356,7 +356,7 @@ impl Monitor {
         waited.unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn run<R: ios_core::client::recipes::Recipe + Send + 'static>(
+    fn run<R: iosdb_core::client::recipes::Recipe + Send + 'static>(
         self: &Arc<Self>,
         client: &PipelinedClient,
         make: impl FnOnce(Time, u64) -> R,

@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{clock::Clock, server::random};
 use bytes::Bytes;
-use ios_core::{
+use iosdb_core::{
     client::{
         Ask, OperationId, Outcome, WatchId, WhyNotDone,
         recipes::{Recipe, RecipeInput, Report},
@@ -207,7 +207,7 @@ impl PipelinedClient {
     }
 
     /// Watches keys, starting at the revision `from`. Reports wait in memory until the caller takes them, within
-    /// [`ios_core::client::ClientOptions::watch_credit`].
+    /// [`iosdb_core::client::ClientOptions::watch_credit`].
     pub fn watch(&self, payload: Bytes, from: Revision) -> PendingWatch {
         let (sender, events) = channel();
         let mut number = 0;

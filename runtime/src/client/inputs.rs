@@ -1,6 +1,6 @@
 //! Collects inputs for the lanes until the pipeline's next step.
 
-use ios_core::client::ClientInput;
+use iosdb_core::client::ClientInput;
 use std::collections::VecDeque;
 
 /// Inputs by lane, in order of arrival. Each lane takes all its inputs at once, so that the clock is read and the

@@ -28,7 +28,7 @@ mod snapshot_copy;
 pub use changes::{Change, Changes};
 pub use claims::{Election, Hold, Leaders, Leadership, Lease, Lock, LockGuard};
 pub use handle::{Pending, PendingWatch, PipelinedClient, RunningRecipe};
-pub use ios_core::{
+pub use iosdb_core::{
     client::recipes::{Fence, Leader},
     service::store::{Compare, Operation, Transaction},
 };
@@ -39,7 +39,7 @@ pub use snapshot_copy::SnapshotCopy;
 pub use store::{Committed, Entry, LeaseState, PrefixRange, Store, StoreError, Value};
 
 use bytes::Bytes;
-use ios_core::{
+use iosdb_core::{
     client::{Ask, ClientOptions, OperationId, Outcome, WatchId},
     ids::Revision,
     time::Span,

@@ -7,7 +7,7 @@ use crate::{
     clock::{Clock, until},
     names::Address,
 };
-use ios_core::{
+use iosdb_core::{
     client::ClusterChoice,
     ids::ClusterId,
     message::{ClientRequest, ClientResponse, Report, Status},

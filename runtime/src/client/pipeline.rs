@@ -38,7 +38,7 @@ use crate::{
     timer::Timer,
 };
 use bytes::Bytes;
-use ios_core::{
+use iosdb_core::{
     client::{
         Ask, Client, ClientInput, ClientNote, ClientOptions, ClientOutput, EndpointId, OperationId, Outcome, WatchEnd,
         WatchId,
@@ -640,7 +640,7 @@ impl Lane {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ios_core::time::Span;
+    use iosdb_core::time::Span;
     use std::net::TcpListener;
 
     #[test]

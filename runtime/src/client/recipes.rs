@@ -1,7 +1,7 @@
 //! The recipes that run on a client's thread, such as locks. They share its sessions and connections.
 
 use super::{Pipeline, Watched};
-use ios_core::{
+use iosdb_core::{
     client::{
         OperationId, Outcome, WatchId,
         recipes::{End, Recipe, RecipeInput, RecipeOutput, Report},

@@ -3,7 +3,7 @@
 
 use super::one_shot::{AskError, ask_member, find_cluster};
 use crate::clock::Clock;
-use ios_core::{
+use iosdb_core::{
     configuration::Change,
     ids::{ClusterId, NodeId},
     level,

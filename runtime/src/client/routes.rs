@@ -4,7 +4,7 @@
 //! is assigned by its session, which belongs to the lane that last wrote in it. An invalid response of a node reaches
 //! any lane or none; lanes ignore responses that they do not expect.
 
-use ios_core::{
+use iosdb_core::{
     ids::SessionId,
     message::{ClientRequest, ClientResponse, RequestKey},
 };
@@ -104,7 +104,7 @@ impl Routes {
 mod tests {
     use super::*;
     use bytes::Bytes;
-    use ios_core::{
+    use iosdb_core::{
         ids::{Index, Revision, Sequence},
         time::Span,
     };

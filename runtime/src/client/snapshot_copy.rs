@@ -3,13 +3,13 @@
 use super::one_shot::Connection;
 use crate::names::Address;
 use bytes::Bytes;
-use ios_core::{
+use iosdb_core::{
     ids::{ClusterId, Index},
     journal::checksum,
     message::{ClientRequest, ClientResponse, DurableSnapshot, Refusal},
     time::Span,
 };
-use ios_gateway::backup::Progress;
+use iosdb_gateway::backup::Progress;
 use std::{io, thread, time::Duration};
 
 /// Pause before a member is asked again that is still taking its snapshot, or is busy.

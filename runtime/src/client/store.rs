@@ -3,7 +3,7 @@
 
 use super::{Changes, Election, Lease, Lock, PipelineOptions, PipelinedClient};
 use bytes::Bytes;
-use ios_core::{
+use iosdb_core::{
     client::{
         Outcome, WhyNotDone, WhyUnknown,
         recipes::{Leader, Target},
@@ -27,8 +27,8 @@ use std::{fmt, io};
 /// own answer.
 ///
 /// ```no_run
-/// # use ios_core::time::Span;
-/// # use runtime::client::{Compare, Operation, Store, StoreError, Transaction};
+/// # use iosdb_core::time::Span;
+/// # use iosdb_server::client::{Compare, Operation, Store, StoreError, Transaction};
 /// # fn run(store: &Store) -> Result<(), StoreError> {
 /// let lease = store.grant(Span::secs(10))?;
 /// let free = Transaction::default()

@@ -5,7 +5,7 @@ use crate::{
     disk::Persistence,
     server::{self, ClientLimits, Server, ServerConfig, random},
 };
-use ios_core::{
+use iosdb_core::{
     configuration::{Configuration, ConfigurationDraft},
     ids::NodeId,
     membership::Addresses,
@@ -51,7 +51,7 @@ impl Alone {
             limits: ClientLimits::default(),
             http: None,
             etcd: None,
-            etcd_version: ios_gateway::Version::default(),
+            etcd_version: iosdb_gateway::Version::default(),
             language: "kv-store".parse().unwrap(),
             data: root.path().join("n0"),
             persistence: Persistence::None,
@@ -82,7 +82,7 @@ fn count() -> Bytes {
 fn counted(outcome: Outcome) -> (u64, u64) {
     let Outcome::Done { revision, reply } = outcome else { panic!("{outcome:?}") };
     let Reply::Outcomes(outcomes) = Reply::decode(&reply).unwrap() else { panic!("{reply:?}") };
-    let [ios_core::service::store::Outcome::Found(found)] = &outcomes[..] else { panic!("{outcomes:?}") };
+    let [iosdb_core::service::store::Outcome::Found(found)] = &outcomes[..] else { panic!("{outcomes:?}") };
     // An empty store is at revision 1.
     (found.count, revision.0 - 1)
 }

@@ -8,7 +8,7 @@ mod monitor;
 pub(crate) use monitor::Monitor;
 
 use crate::disk::{SLOW_SYNC, STALLED_AFTER};
-use ios_core::{
+use iosdb_core::{
     ids::NodeId,
     message::{Certificate, Filled, Host, Report, Status, Storage},
 };

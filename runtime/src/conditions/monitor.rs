@@ -2,7 +2,7 @@
 
 use super::{ALL, Condition};
 use crate::log_limiter::LogLimiter;
-use ios_core::{
+use iosdb_core::{
     ids::Index,
     message::{Refusals, Report},
     time::{Span, Time},

@@ -2,7 +2,7 @@
 
 use super::{formatting::UNFINISHED, *};
 use crate::server;
-use ios_core::{
+use iosdb_core::{
     backup::{DISTANCE, RestoredLeases},
     configuration::{Configuration, ConfigurationDraft},
     ids::DiskNonce,

@@ -2,7 +2,7 @@
 
 use super::{files::OpenFile, watch::is_silent};
 use crate::log_limiter::LogLimiter;
-use ios_core::{
+use iosdb_core::{
     interface::FileId,
     message::Storage,
     time::{Span, Time},

@@ -11,7 +11,7 @@ use crate::{
     directory::{Folder, disk_error, is_shortage},
 };
 use bytes::Bytes;
-use ios_core::{
+use iosdb_core::{
     interface::{DiskAction, DiskError, DiskResult, FileId},
     message::Storage,
     time::{Span, Time},

@@ -25,7 +25,7 @@ pub use sync_times::{SLOW_SYNC, SyncTimes};
 
 use crate::{clock::Clock, directory::Directory};
 use condition::Condition;
-use ios_core::{
+use iosdb_core::{
     ids::OpId,
     interface::{DiskAction, DiskResult, FileId, ReadDisk},
     message::Storage,
@@ -231,7 +231,7 @@ impl Drop for Worker {
 mod tests {
     use super::*;
     use bytes::Bytes;
-    use ios_core::ids::NodeId;
+    use iosdb_core::ids::NodeId;
     use mio::{Events, Poll, Token};
 
     const SEGMENT: FileId = FileId::Segment(1);

@@ -1,6 +1,6 @@
 //! A histogram of how long group commits took.
 
-use ios_core::time::{Span, Time};
+use iosdb_core::time::{Span, Time};
 
 /// Upper bounds of the buckets, in microseconds. Longer durations are counted after the last bucket.
 pub const BOUNDS_US: [u64; 14] =

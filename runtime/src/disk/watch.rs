@@ -24,7 +24,7 @@ use crate::{
     clock::Clock,
     directory::{Directory, Folder},
 };
-use ios_core::{interface::FileId, message::Storage, time::Time};
+use iosdb_core::{interface::FileId, message::Storage, time::Time};
 use mio::Waker;
 use rustix::fs::{Stat, StatVfsMountFlags, Timespec, Timestamps, UTIME_NOW, fstat, fstatvfs, futimens};
 use std::{

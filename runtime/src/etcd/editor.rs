@@ -2,7 +2,7 @@
 //! thread acts as an [`Operator`], as `ios member` does, starting at this member's own port for clients.
 
 use crate::client::{ChangeError, Changed, Operator};
-use ios_core::{
+use iosdb_core::{
     membership::Edit,
     message::{ClientResponse, Refusal, RequestKey},
     time::{Span, Time},

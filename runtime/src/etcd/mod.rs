@@ -1,7 +1,7 @@
 //! The port where a member speaks HTTP and the protocol of etcd v3. It may listen on two addresses, which serve the
 //! same.
 //!
-//! This is the driver of an [`ios_gateway::Gateway`], which does everything but input and output. Requests of the
+//! This is the driver of an [`iosdb_gateway::Gateway`], which does everything but input and output. Requests of the
 //! store go through [`sessions`]. Watches and transfers are requests to the node on a local connection of their own.
 //! Changes of the members go through [`editor`]. [`http`] answers the requests that are no calls of etcd. With a
 //! certificate, the address for clients of etcd speaks [`tls`].
@@ -34,14 +34,14 @@ use crate::{
 };
 use bytes::Bytes;
 use editor::Editor;
-use ios_core::{
+use iosdb_core::{
     ids::ConnectionId,
     interface::Input,
     membership::Addresses,
     message::{Certificate, ClientResponse, Filled, Refusal, Refusals, RequestKey},
     time::{Span, Time},
 };
-use ios_gateway::{Action, Gateway, HttpRequest, Limits, Member, Version, browsers::Names};
+use iosdb_gateway::{Action, Gateway, HttpRequest, Limits, Member, Version, browsers::Names};
 use mio::{Interest, Registry, event::Event, net::TcpListener};
 use sessions::Sessions;
 use std::{

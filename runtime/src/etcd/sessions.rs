@@ -5,14 +5,14 @@
 //! load.
 
 use crate::local_client::{LocalClient, user_of};
-use ios_core::{
+use iosdb_core::{
     client::{Outcome, WhyNotDone},
     ids::ConnectionId,
     interface::Input,
     message::ClientResponse,
     time::Time,
 };
-use ios_gateway::Action;
+use iosdb_gateway::Action;
 use std::collections::VecDeque;
 
 /// Operations of one session at a time.
@@ -96,7 +96,7 @@ impl Sessions {
 mod tests {
     use super::*;
     use bytes::Bytes;
-    use ios_core::{client::Ask, message::ReadMode};
+    use iosdb_core::{client::Ask, message::ReadMode};
 
     #[test]
     fn requests_beyond_all_sessions_are_refused_but_urgent_ones_are_not() {

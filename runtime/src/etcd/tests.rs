@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::{disk::SyncTimes, http::VERSION, notes::Counters, opening::serve_meanwhile};
-use ios_core::{
+use iosdb_core::{
     histogram::Latencies,
     ids::{ClusterId, Incarnation, Index, NodeId, Revision, View},
     interface::Note,

@@ -10,12 +10,12 @@
 use super::{keys, response::Response};
 use bytes::Bytes;
 use http::{Method, Request};
-use ios_core::{
+use iosdb_core::{
     client::{Outcome, WhyNotDone},
     message::Refusal,
     service::{Access, Application},
 };
-use ios_gateway::percent_decoded;
+use iosdb_gateway::percent_decoded;
 
 /// A command for the service.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -110,7 +110,7 @@ pub(super) fn request(method: &str, path: &str, body: &'static str) -> Request<B
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ios_core::service::store::{Operation, request::encode};
+    use iosdb_core::service::store::{Operation, request::encode};
 
     fn read(method: &str, path: &str, body: &str) -> Result<(Access, Bytes), u16> {
         let language: Application = "kv-store".parse().unwrap();

@@ -17,14 +17,14 @@ use super::{
 };
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request};
-use ios_core::{
+use iosdb_core::{
     ids::Revision,
     service::{
         Access, Application,
         store::{Brief, Operation, Outcome, Reply, Transaction, request::encode},
     },
 };
-use ios_gateway::percent_decoded;
+use iosdb_gateway::percent_decoded;
 
 /// The path before a key's name.
 pub(super) const PREFIX: &str = "/keys/";

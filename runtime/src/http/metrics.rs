@@ -5,7 +5,7 @@
 
 use super::page_data::{PageData, ROLES, Traffic};
 use crate::{clock::unix_ns, conditions, host_info::process};
-use ios_core::{message::Storage, time::Span};
+use iosdb_core::{message::Storage, time::Span};
 use std::fmt::{Display, Write};
 
 pub(super) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";

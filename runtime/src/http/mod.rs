@@ -2,7 +2,7 @@
 //! keys and values, and text commands. The connections are those of [`crate::etcd`].
 //!
 //! *Not provided*: compression and authentication. Every program that can reach the port may use it;
-//! [`ios_gateway::browsers`] restricts the requests that web pages make.
+//! [`iosdb_gateway::browsers`] restricts the requests that web pages make.
 
 mod command;
 mod keys;
@@ -18,7 +18,7 @@ pub(crate) use pages::{Page, page, while_opening};
 pub(crate) use probes::is_ready;
 pub(crate) use response::Response;
 
-use ios_core::ids::NodeId;
+use iosdb_core::ids::NodeId;
 use std::collections::BTreeMap;
 
 /// The version of this build.

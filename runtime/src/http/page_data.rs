@@ -6,7 +6,7 @@ use crate::{
     etcd::tls::TlsStatus,
     notes::Counters,
 };
-use ios_core::{
+use iosdb_core::{
     histogram::Latencies,
     message::{AlarmKind, Refusals, Report, Status},
 };

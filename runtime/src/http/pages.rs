@@ -10,8 +10,8 @@ use super::{
 };
 use bytes::Bytes;
 use http::{Method, Request, Uri};
-use ios_core::service::Application;
-use ios_gateway::{
+use iosdb_core::service::Application;
+use iosdb_gateway::{
     Version,
     browsers::{self, Names},
 };

@@ -1,7 +1,7 @@
 //! Accepts connections from a listening socket, a few per loop iteration, with a pause after a refusal of the system.
 
 use crate::log_limiter::LogLimiter;
-use ios_core::time::{Span, Time};
+use iosdb_core::time::{Span, Time};
 use mio::net::{TcpListener, TcpStream};
 use std::{io, net::SocketAddr};
 

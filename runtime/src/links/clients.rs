@@ -32,7 +32,7 @@ use crate::{
     slab::{Slab, list_once},
 };
 use bytes::Bytes;
-use ios_core::{
+use iosdb_core::{
     ids::ConnectionId,
     interface::Input,
     message::Filled,

@@ -7,7 +7,7 @@ use super::{
     read_buffer::ReadBuffer,
     stream::{Lost, PROGRESS_EVERY},
 };
-use ios_core::{
+use iosdb_core::{
     ids::ConnectionId,
     interface::Input,
     message::{ANNOUNCEMENT, ClientRequest, ClientResponse, Refusal, RequestKey},

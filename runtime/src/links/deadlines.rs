@@ -1,6 +1,6 @@
 //! The next deadline of each connection, ordered by time.
 
-use ios_core::time::Time;
+use iosdb_core::time::Time;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// At most one deadline per connection.

@@ -1,8 +1,8 @@
-//! The TCP connection of a link between members. It drives the two lanes of [`ios_core::wire::Outbox`].
+//! The TCP connection of a link between members. It drives the two lanes of [`iosdb_core::wire::Outbox`].
 
 use super::{pipe::Pipe, read_buffer::ReadBuffer, stream::Lost};
 use bytes::Bytes;
-use ios_core::{
+use iosdb_core::{
     ids::View,
     message::PeerMessage,
     options::Options,

@@ -31,7 +31,7 @@ use crate::{
     slab::{Slab, list_once},
 };
 use bytes::Bytes;
-use ios_core::{
+use iosdb_core::{
     ids::{NodeId, NodeSet},
     interface::Input,
     message::PeerMessage,

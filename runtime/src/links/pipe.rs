@@ -6,7 +6,7 @@
 
 use super::io_uring::BatchRead;
 use bytes::{Bytes, BytesMut};
-use ios_core::wire::Encoded;
+use iosdb_core::wire::Encoded;
 use mio::net::TcpStream;
 use rustix::net::sockopt;
 use std::{

@@ -5,7 +5,7 @@
 //! the member has sent a Hello: an open port alone may belong to another program.
 
 use crate::log_limiter::LogLimiter;
-use ios_core::{
+use iosdb_core::{
     ids::{NodeId, NodeSet},
     time::{Span, Time},
 };

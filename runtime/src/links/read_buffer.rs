@@ -1,6 +1,6 @@
 //! The buffer that all connections of one kind share for reading.
 
-use ios_core::wire::SmallPayloads;
+use iosdb_core::wire::SmallPayloads;
 
 /// Maximum bytes read with one system call.
 const SCRATCH: usize = 64 << 10;

@@ -5,7 +5,7 @@ use super::{
     pipe::{Broken, Pipe},
     read_buffer::ReadBuffer,
 };
-use ios_core::{
+use iosdb_core::{
     time::Span,
     wire::{Encoded, FrameError, FrameReader, Framed},
 };

@@ -10,7 +10,7 @@
 //! the number of operations, and one or more times in microseconds. The smallest time is used.
 #![expect(clippy::disallowed_types, reason = "a benchmark reads the clock")]
 
-use checker::{
+use iosdb_checker::{
     history::{Answer, Data, History, Outcome, Verb, foreign},
     linearize::{
         Verdict,

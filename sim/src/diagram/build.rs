@@ -17,8 +17,8 @@ use crate::{
         trace_event::{MessageId, Reply, TraceEvent},
     },
 };
-use checker::history::Outcome as Answer;
-use ios_core::{
+use iosdb_checker::history::Outcome as Answer;
+use iosdb_core::{
     ids::{NodeId, OpId, View},
     interface::Note,
     journal::Fact,

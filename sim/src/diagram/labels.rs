@@ -1,7 +1,7 @@
 //! Labels for the trace events of members and clients in a diagram: a short name, an importance, a sentence.
 
 use crate::scenario::MessageKind;
-use ios_core::{
+use iosdb_core::{
     client::ClientNote,
     ids::{Index, View},
     interface::Note,

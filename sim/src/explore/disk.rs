@@ -2,7 +2,7 @@
 //!
 //! A disk is copied with every step and read only after a crash, so it keeps the operations and not the files.
 
-use ios_core::{
+use iosdb_core::{
     ids::{Digest, Index, View},
     interface::DiskAction,
     journal::{Fact, Witness},

@@ -12,7 +12,7 @@
 //! compares what follows ([`super::search::Search::check`]).
 
 use super::known::FETCHES_MAX;
-use ios_core::time::Time;
+use iosdb_core::time::Time;
 
 /// Fields that do not decide what a node does, with the reason.
 pub const DROPPED: &[(&str, &str)] = &[

@@ -2,7 +2,7 @@
 
 use super::member::{Finding, Member};
 use crate::oracle::Oracle;
-use ios_core::{
+use iosdb_core::{
     ids::{Digest, Index, NodeId, NodeSet, View},
     quorum::QuorumSystem,
 };

@@ -12,7 +12,7 @@ use crate::{
     choice::mix,
     scenario::{MessageKind, event::Subject},
 };
-use ios_core::{
+use iosdb_core::{
     ids::{Epoch, Incarnation, Index, NodeId, View},
     message::PeerMessage,
 };

@@ -14,7 +14,7 @@ use crate::{
         trace_event::{DiskWork, TraceEvent},
     },
 };
-use ios_core::{
+use iosdb_core::{
     Node, NodeConfig,
     configuration::Change,
     ids::{ConnectionId, Digest, Incarnation, Index, NodeId, OpId, View},

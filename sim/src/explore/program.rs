@@ -2,7 +2,7 @@
 
 use crate::simulation::AnyService;
 use bytes::Bytes;
-use ios_core::{
+use iosdb_core::{
     ids::{Index, Sequence, SessionId},
     message::ClientRequest,
     service::dummy::Dummy,

@@ -6,7 +6,7 @@ use super::{
     program::Program,
 };
 use crate::scenario::{Cluster, fields::Record as _};
-use ios_core::{
+use iosdb_core::{
     NodeConfig,
     configuration::{Change, Configuration},
     ids::{DiskNonce, Epoch, Index, NodeId, View},

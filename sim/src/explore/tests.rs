@@ -5,7 +5,7 @@ use super::{
     member::Event, search::Search, setup::Founded,
 };
 use crate::{oracle::Oracle, scenario::Cluster};
-use ios_core::ids::{Digest, Index, NodeId, View};
+use iosdb_core::ids::{Digest, Index, NodeId, View};
 
 fn setup(views: u64, crashes: u8) -> Setup {
     let views = (1..=views).map(|round| View { round, node: NodeId(0) }).collect();

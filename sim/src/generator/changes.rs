@@ -12,7 +12,7 @@ use crate::{
         faults::{Change, Crash, CrashAll, Members, Partition, Power, Reconfigure, Replace, Retry, Settings, Sides},
     },
 };
-use ios_core::{
+use iosdb_core::{
     configuration::{Configuration, ConfigurationDraft},
     ids::{Epoch, NodeId, NodeSet, View},
     level,

@@ -2,7 +2,7 @@
 
 use super::draw::{Draw, two_digits};
 use crate::scenario::{Cluster, Disk, Links, NODES_MAX, Percent, Workload};
-use ios_core::{
+use iosdb_core::{
     ids::{NodeId, NodeSet},
     journal::segment_bytes_min,
     options::{Delegate, Participant, Seal, Thrifty},

@@ -13,7 +13,7 @@ use crate::{
     },
     world::{Moment, World, faults::Isolate},
 };
-use ios_core::{ids::View, time::Span};
+use iosdb_core::{ids::View, time::Span};
 
 /// Number of leaders that are interrupted at the index.
 const LEADERS: u64 = 3;

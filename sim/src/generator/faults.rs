@@ -19,7 +19,7 @@ use crate::{
         },
     },
 };
-use ios_core::{
+use iosdb_core::{
     configuration::Lease,
     ids::{Index, NodeId, NodeSet},
     options::Options,

@@ -9,7 +9,7 @@ use crate::{
     },
     world::faults::{Blocked, Crash, Damage, FillDisk, Partition, Pause, Power, Rot, RotPart, Sides, Transfer},
 };
-use ios_core::{
+use iosdb_core::{
     ids::NodeId,
     time::{Span, Time},
 };

@@ -4,7 +4,7 @@
 
 use super::draw::Draw;
 use crate::scenario::{Cluster, NODES_MAX, Scenario, Workload, fields::Record};
-use ios_core::journal::segment_bytes_min;
+use iosdb_core::journal::segment_bytes_min;
 
 /// A key of a directive, and the values at which its range ends. Where a value cannot be reached in a short run, or
 /// would only keep the cluster from its work, the end is the furthest useful one.

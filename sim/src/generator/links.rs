@@ -5,7 +5,7 @@ use crate::{
     scenario::{Action, Cluster, End, Flap, Lasting, Order, RankedBy, Scenario},
     world::faults::{Clog, Cut, Isolate, Partition, Rerank, Sides},
 };
-use ios_core::{
+use iosdb_core::{
     ids::NodeId,
     time::{Span, Time},
 };

@@ -16,7 +16,7 @@ use crate::{
     },
     world::faults::{Crash, CrashAll, Disconnect, Load, Members, Narrow, Power, Rate, Slow, Writes},
 };
-use ios_core::{
+use iosdb_core::{
     ids::NodeId,
     options::{Options, Participant},
     quorum::QuorumSpec,

@@ -13,7 +13,7 @@ use crate::{
         faults::{Crash, Isolate, Pause, Power},
     },
 };
-use ios_core::time::Span;
+use iosdb_core::time::Span;
 
 /// Maximum number of points in a plan.
 const POINTS_MAX: u64 = 4;

@@ -13,7 +13,7 @@ use crate::{
     },
     world::faults::{self, Crash, Damage, Power, Rot, RotPart, Sides},
 };
-use ios_core::{
+use iosdb_core::{
     ids::{Index, NodeId},
     options::Participant,
     time::{Span, Time},

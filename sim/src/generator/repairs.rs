@@ -9,7 +9,7 @@ use crate::{
     scenario::{Action, Condition, EventKind, Line, Scenario, Target, Trigger, Who},
     world::faults::{Crash, Damage, Isolate, Power, Rot, RotPart},
 };
-use ios_core::{
+use iosdb_core::{
     ids::{Index, NodeId},
     options::Seal,
     time::{Span, Time},

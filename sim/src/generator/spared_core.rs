@@ -9,7 +9,7 @@ use crate::{
     scenario::{Action, Condition, Line, Links, Order, Scenario, Target},
     world::faults::{Crash, Heal, Isolate, Pause, Power, Restart, Resume},
 };
-use ios_core::{
+use iosdb_core::{
     ids::{NodeId, NodeSet},
     time::{Span, Time},
 };

@@ -4,7 +4,7 @@
 
 use super::{Finding, quorum::Quorums};
 use crate::oracle::Oracle;
-use ios_core::{
+use iosdb_core::{
     batch::Batch,
     configuration::{Change, Configuration, ConfigurationDraft, Lease},
     ids::{Digest, DiskNonce, Epoch, Index},

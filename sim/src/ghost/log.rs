@@ -7,7 +7,7 @@
 
 use super::{Finding, epochs::Epochs};
 use crate::oracle::Oracle;
-use ios_core::{
+use iosdb_core::{
     configuration::{Configuration, WINDOW_MAX},
     ids::{Digest, Index, NodeId, NodeSet, View},
     time::Time,

@@ -2,7 +2,7 @@
 
 use super::Finding;
 use crate::oracle::Oracle;
-use ios_core::{
+use iosdb_core::{
     ids::{ConnectionId, Digest, DiskNonce, Epoch, Incarnation, Index, NodeId, View},
     message::{ReadMode, Unknown},
 };

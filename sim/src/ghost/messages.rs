@@ -5,7 +5,7 @@ use super::{
     member::{AskedRead, Held, Life, Statement, describe},
 };
 use crate::oracle::Oracle;
-use ios_core::{
+use iosdb_core::{
     batch::{Batch, REQUEST_OVERHEAD},
     ids::{ConnectionId, Epoch, Index, NodeId, NodeSet, View},
     journal::SnapshotSeal,

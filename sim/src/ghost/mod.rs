@@ -31,7 +31,7 @@ use messages::{Answer, EVERY_VIEW};
 use time::Stamps;
 
 use crate::oracle::{Checks, Oracle, Violation};
-use ios_core::{
+use iosdb_core::{
     batch::Batch,
     configuration::Configuration,
     ids::{ConnectionId, Digest, Epoch, Incarnation, Index, NodeId, NodeSet, Revision, Sequence, SessionId, View},

@@ -2,7 +2,7 @@
 
 use super::{Effect, Finding, Ghost, Outcome, Taken};
 use crate::oracle::Oracle;
-use ios_core::{
+use iosdb_core::{
     ids::{Incarnation, Index, NodeId, NodeSet, Sequence, SessionId, View},
     interface::Note,
     time::Time,

@@ -1,7 +1,7 @@
 //! An independent implementation of the quorum systems, derived from their definitions. If the oracle used the core's
 //! code, it would share its mistakes.
 
-use ios_core::{
+use iosdb_core::{
     configuration::Configuration,
     ids::{NodeId, NodeSet},
     quorum::QuorumSpec,
@@ -91,7 +91,7 @@ impl Rule {
 mod tests {
     use super::*;
     use crate::generator::{Profile, generate};
-    use ios_core::configuration::ConfigurationDraft;
+    use iosdb_core::configuration::ConfigurationDraft;
 
     fn check(configuration: &Configuration) {
         let (ours, theirs) = (Quorums::new(configuration), configuration.quorums());

@@ -2,7 +2,7 @@
 
 use super::{Finding, Ghost, epochs::Stretch};
 use crate::oracle::Oracle;
-use ios_core::{
+use iosdb_core::{
     configuration::Lease,
     ids::{Digest, Epoch, Incarnation, Index, NodeId, NodeSet, View},
     journal::{Entered, Identity, SnapshotSeal},

@@ -5,7 +5,7 @@
 
 use super::{Finding, Ghost, log::Outcome};
 use crate::oracle::Oracle;
-use ios_core::{
+use iosdb_core::{
     batch::Batch,
     ids::{Index, NodeId, SessionId, View},
     replica::leader::STAMP_STEP_MAX,

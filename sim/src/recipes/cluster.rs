@@ -1,7 +1,7 @@
 //! The cluster as clients see it: one store, and log time that advances only while there is a leader.
 
 use crate::world::clock::Clock;
-use ios_core::{
+use iosdb_core::{
     client::Ask,
     ids::{Index, Revision},
     service::{

@@ -1,7 +1,7 @@
 //! The rules for claims, checked from outside: by what the applications believe, and by the writes that took effect.
 
 use super::participants::ClaimId;
-use ios_core::{ids::Revision, time::Time};
+use iosdb_core::{ids::Revision, time::Time};
 use std::{collections::BTreeMap, fmt};
 
 /// A broken rule.

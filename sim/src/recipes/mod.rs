@@ -19,7 +19,7 @@ use crate::{
     world::event_queue::{Class, EventQueue, Handle},
 };
 use cluster::Cluster;
-use ios_core::time::{Span, Time};
+use iosdb_core::time::{Span, Time};
 use judge::Judge;
 use network::Request;
 use participants::{ClaimId, Deed, Participant};

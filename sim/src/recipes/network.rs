@@ -6,7 +6,7 @@ use super::{
     participants::{ClaimId, Deed},
 };
 use bytes::Bytes;
-use ios_core::{
+use iosdb_core::{
     client::{Ask, OperationId, Outcome, WhyNotDone, WhyUnknown, recipes::RecipeInput},
     ids::LeaseId,
     message::Refusal,

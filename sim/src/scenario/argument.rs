@@ -6,7 +6,7 @@ use super::{
     parse::{Words, node, span, unknown},
     plan::End,
 };
-use ios_core::{
+use iosdb_core::{
     ids::{Index, NodeId},
     time::Span,
 };

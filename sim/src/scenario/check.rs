@@ -4,7 +4,7 @@ use super::{
     CLIENTS_MAX, Cluster, Condition, End, EventKind, Line, Links, Liveness, MessageKind, NODES_MAX, Operation,
     Override, QUEUE_MAX, Scenario, Trigger, Who,
 };
-use ios_core::{
+use iosdb_core::{
     configuration::{Configuration, ConfigurationDraft},
     ids::{NodeId, NodeSet},
     message::ReadMode,

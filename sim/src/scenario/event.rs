@@ -1,6 +1,6 @@
 //! Protocol events that a plan can wait for, and the subject of a message: its kind, view and index.
 
-use ios_core::{
+use iosdb_core::{
     ids::{Index, View},
     interface::Note,
     message::{ForwardOutcome, PeerMessage},

@@ -2,7 +2,7 @@
 
 use super::{Cluster, Disk, Links, Processor, Workload};
 use crate::world::faults::Writes;
-use ios_core::{
+use iosdb_core::{
     configuration::Lease,
     options::{Delegate, Participant, Seal, Thrifty},
     quorum::QuorumSpec,

@@ -5,7 +5,7 @@ use super::{
     fields::Value,
     parse::{Words, kind, node, span, unknown, view},
 };
-use ios_core::message::ReadMode;
+use iosdb_core::message::ReadMode;
 
 /// Parses a client's operation, up to the end of the line.
 pub(crate) fn operation(rest: &mut Words<'_>) -> Result<Operation, String> {

@@ -46,7 +46,7 @@ pub use parse::ParseError;
 pub use plan::{Condition, End, Line, MessageFate, Override, SyncFate, Trigger, Who};
 
 use crate::oracle::Oracle;
-use ios_core::{
+use iosdb_core::{
     configuration::{HISTORY_BYTES, Lease},
     ids::NodeId,
     options::{JournalOptions, Options, Seal, Thrifty},

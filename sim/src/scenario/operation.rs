@@ -3,7 +3,7 @@
 use super::fields::Percent;
 use crate::choice::{Chooser, Stream};
 use bytes::Bytes;
-use ios_core::{
+use iosdb_core::{
     message::ReadMode,
     service::store::{Keys, Watch},
     time::Span,

@@ -10,7 +10,7 @@ use super::{
     words::{Word, split},
 };
 use crate::{oracle::Oracle, world::faults::Action};
-use ios_core::{
+use iosdb_core::{
     ids::{Epoch, NodeId, View},
     spelling::nearest,
     time::{Span, Time},

@@ -2,7 +2,7 @@
 
 use super::{ClientId, EventKind, MessageKind, parse::node};
 use crate::world::faults::Action;
-use ios_core::{
+use iosdb_core::{
     ids::{NodeId, View},
     time::{Span, Time},
 };

@@ -7,7 +7,7 @@ use super::{
     fields::Record,
     words::word_of,
 };
-use ios_core::{ids::NodeId, message::ReadMode, time::Span};
+use iosdb_core::{ids::NodeId, message::ReadMode, time::Span};
 use std::fmt;
 
 /// The maximum line length of a story, in bytes.

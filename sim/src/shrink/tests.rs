@@ -5,7 +5,7 @@ use crate::{
     generator::{Profile, generate},
     scenario::{Action, End, Line, Liveness},
 };
-use ios_core::{
+use iosdb_core::{
     ids::NodeId,
     time::{Span, Time},
 };

@@ -1,6 +1,6 @@
 //! Any replicated service as one type, so that the simulator needs no type parameter.
 
-use ios_core::{
+use iosdb_core::{
     backup::RestoredLeases,
     configuration::Configuration,
     ids::Revision,

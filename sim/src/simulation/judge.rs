@@ -4,7 +4,7 @@
 //! the same answers in that order, and every read agrees with a state between its beginning and its end.
 
 use super::Subject;
-use checker::history::Data;
+use iosdb_checker::history::Data;
 use std::{collections::BTreeSet, fmt};
 
 /// An operation of a client. Positions are those of events in the history.
@@ -46,7 +46,7 @@ impl Subject {
             // A repeated request may get the brief form of its reply.
             let brief = |reply: &[u8]| {
                 let mut brief = Vec::new();
-                ios_core::service::Service::abridge(&self.service, &expected, &mut brief);
+                iosdb_core::service::Service::abridge(&self.service, &expected, &mut brief);
                 reply == brief
             };
             if let Some(reply) = call.reply.filter(|reply| *reply != expected && !brief(reply)) {

@@ -22,7 +22,7 @@ use crate::{
     world::World,
 };
 use bytes::Bytes;
-use ios_core::service::Service;
+use iosdb_core::service::Service;
 use judge::Model;
 use std::{
     fmt::Debug,

@@ -2,7 +2,7 @@
 
 use super::{judge::Call, *};
 use crate::oracle::Oracle;
-use ios_core::{
+use iosdb_core::{
     ids::Revision,
     service::{Access, Applied, Captured, Objection},
 };

@@ -8,8 +8,8 @@ use crate::{
         trace_event::{Loss, Reply, TraceEvent},
     },
 };
-use checker::history::Outcome;
-use ios_core::{
+use iosdb_checker::history::Outcome;
+use iosdb_core::{
     client::ClientNote,
     ids::{Index, NodeId, View},
     interface::{Note, StepDown},

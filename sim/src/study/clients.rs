@@ -9,7 +9,7 @@ use crate::{
     },
 };
 use bytes::Bytes;
-use ios_core::{
+use iosdb_core::{
     client::{Ask, Client, ClientInput, ClientOptions, ClientOutput, EndpointId, OperationId, Outcome},
     ids::{ConnectionId, NodeId},
     service::store::{Operation, request},

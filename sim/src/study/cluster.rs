@@ -23,7 +23,7 @@ use crate::{
     },
 };
 use bytes::Bytes;
-use ios_core::{
+use iosdb_core::{
     Node, NodeConfig,
     ids::{ConnectionId, DiskNonce, NodeId, NodeSet, OpId, View},
     interface::{DiskAction, DiskResult, Input, Note, Output, Timer},

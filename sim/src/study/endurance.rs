@@ -11,7 +11,7 @@ use super::{
     meter::Figures,
     setup::{Conditions, MODES, Setup, Trouble},
 };
-use ios_core::time::Span;
+use iosdb_core::time::Span;
 use std::fmt::Write;
 
 /// The number of stretches in a run.

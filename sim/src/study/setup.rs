@@ -1,7 +1,7 @@
 //! The parameters of a measured run: the cluster, its conditions, and the fault.
 
 use crate::world::addresses_of;
-use ios_core::{
+use iosdb_core::{
     configuration::{Configuration, ConfigurationDraft, ConfigurationError},
     ids::NodeId,
     options::{Delegate, JournalOptions, Options, Participant, Thrifty},

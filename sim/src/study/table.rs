@@ -5,7 +5,7 @@ use super::{
     findings::{Finding, gaps_in_timeouts},
     setup::{Setup, Trouble},
 };
-use ios_core::time::Span;
+use iosdb_core::time::Span;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Table {

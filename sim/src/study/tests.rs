@@ -5,7 +5,7 @@ use super::{
     setup::MODES,
     *,
 };
-use ios_core::time::Span;
+use iosdb_core::time::Span;
 
 fn small(parts: &[Part], nodes: &[u8]) -> Plan {
     Plan {

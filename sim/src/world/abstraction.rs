@@ -10,7 +10,7 @@
 
 use super::{World, plan::ProtocolEvent, process::Process};
 use crate::{choice::mix, ghost::Ghost};
-use ios_core::ids::View;
+use iosdb_core::ids::View;
 
 /// Lower ranks than this are not distinguished.
 const LAST_RANK: u64 = 2;

@@ -22,7 +22,7 @@
 
 use super::{Phase, World, client_driver::OPERATOR, coverage::has_lost_state, network::Arrivals, process::Impairment};
 use crate::{coverage::sometimes, oracle::Oracle, outcome::Counter, scenario::Scenario, simulation::AnyService};
-use ios_core::{
+use iosdb_core::{
     Node,
     batch::Batch,
     configuration::Configuration,

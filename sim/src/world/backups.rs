@@ -3,7 +3,7 @@
 
 use super::{World, event_queue::Class, item::Item};
 use crate::{coverage::Mark, oracle::Oracle};
-use ios_core::{
+use iosdb_core::{
     ids::NodeId,
     message::{ClientRequest, ClientResponse, DurableSnapshot, Refusal, RequestKey},
     service::snapshot::Restorer,

@@ -7,7 +7,7 @@ use super::{
     trace_event::FaultText,
 };
 use crate::{choice::Stream, coverage::sometimes, outcome::Counter, scenario::argument::Keyword};
-use ios_core::{
+use iosdb_core::{
     ids::NodeId,
     interface::{DiskAction, FileId, Timer},
     journal::Fact,

@@ -5,7 +5,7 @@
 //! has a new outbox, and everything in the old one is lost.
 
 use super::{World, event_queue::Class, item::Item, network::MessageKey, resources::message_bytes};
-use ios_core::{
+use iosdb_core::{
     ids::NodeId,
     interface::Input,
     message::PeerMessage,

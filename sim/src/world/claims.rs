@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{choice::Stream, oracle::Oracle, outcome::Counter};
 use bytes::Bytes;
-use ios_core::{
+use iosdb_core::{
     client::{
         Ask, ClientInput, ClientOutput, OperationId, WatchId,
         recipes::{Claim, ClaimOptions, End, Fence, Holding, Recipe, RecipeInput, RecipeOutput, Report, Target},
@@ -290,7 +290,7 @@ impl World {
     /// Whether a claim is unfinished, or a core member still has a key of the lock. If the leader is outside the core,
     /// a member may never hear that the key is gone.
     pub(super) fn has_claims(&self) -> bool {
-        let has_keys = |id: ios_core::ids::NodeId| {
+        let has_keys = |id: iosdb_core::ids::NodeId| {
             let node = self.processes[usize::from(id.0)].node.as_ref();
             let store = node.and_then(|node| node.service().store());
             store.is_some_and(|store| store.iter().any(|pair| pair.key.starts_with(b"lock/")))
@@ -305,7 +305,7 @@ impl World {
 mod tests {
     use super::*;
     use crate::scenario::Scenario;
-    use ios_core::ids::LeaseId;
+    use iosdb_core::ids::LeaseId;
 
     fn holding(token: u64, until: Time) -> Holding {
         let fence = Fence { key: Bytes::from(format!("lock/{token}")), token: Revision(token) };

@@ -9,11 +9,11 @@ use super::{
 };
 use crate::scenario::{Operation, Verb};
 use bytes::Bytes;
-use checker::history::{
+use iosdb_checker::history::{
     self,
     store::{self, encode_request},
 };
-use ios_core::{
+use iosdb_core::{
     client::{Ask, Client, ClientInput, EndpointId, Outcome, WatchId},
     ids::{ConnectionId, NodeId, Sequence, SessionId},
     time::Time,

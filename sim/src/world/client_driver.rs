@@ -25,8 +25,8 @@ use crate::{
     scenario::{Cluster, MessageKind, Operation, event::Subject},
 };
 use bytes::Bytes;
-use checker::history;
-use ios_core::{
+use iosdb_checker::history;
+use iosdb_core::{
     client::{
         Ask, Client, ClientInput, ClientNote, ClientOptions, ClientOutput, EndpointId, OperationId, Outcome, WhyNotDone,
     },

@@ -2,7 +2,7 @@
 
 use super::{World, driver::OPENING, process::Process};
 use crate::coverage::{Mark, sometimes};
-use ios_core::{
+use iosdb_core::{
     batch::Batch,
     configuration::Lease,
     ids::{Index, NodeId, NodeSet, View},

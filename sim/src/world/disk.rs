@@ -28,7 +28,7 @@ mod file;
 use super::extents::Extents;
 use bytes::Bytes;
 use file::{Entry, File, Unsynced};
-use ios_core::{
+use iosdb_core::{
     ids::OpId,
     interface::{DiskAction, DiskError, FileId, ReadDisk},
     time::Span,

@@ -22,7 +22,7 @@ use crate::{
     outcome::Counter,
     scenario::{EventKind, MessageKind, Override, SyncFate, event::Subject},
 };
-use ios_core::{
+use iosdb_core::{
     batch::LARGE,
     ids::{ConnectionId, NodeId, OpId},
     interface::{CloseReason, DiskAction, DiskError, DiskResult, Fault, Input, Note, Output, ReadDisk, Timer},
@@ -634,9 +634,9 @@ impl World {
     /// The key under which the fate of an interrupted write is drawn.
     pub(super) fn doubt_words(id: NodeId, doubt: Doubt) -> [u64; 4] {
         let file = match doubt.file {
-            ios_core::interface::FileId::Identity => 0,
-            ios_core::interface::FileId::Segment(number) => number + 1,
-            ios_core::interface::FileId::Snapshot(index) => index | 1 << 63,
+            iosdb_core::interface::FileId::Identity => 0,
+            iosdb_core::interface::FileId::Segment(number) => number + 1,
+            iosdb_core::interface::FileId::Snapshot(index) => index | 1 << 63,
         };
         [u64::from(id.0), u64::from(doubt.life), file, doubt.offset]
     }

@@ -62,7 +62,7 @@ use crate::{
     choice::{Chooser, Stream},
     scenario::{Action, Scenario},
 };
-use ios_core::{
+use iosdb_core::{
     configuration::Configuration,
     ids::{Digest, Index, NodeId, NodeSet, View},
     interface::{DiskAction, FileId},

@@ -2,7 +2,7 @@
 
 use super::World;
 use crate::{choice::Stream, outcome::Counter, simulation::AnyService};
-use ios_core::{
+use iosdb_core::{
     backup::{DISTANCE, Origin, Restoration, RestoredLeases},
     configuration::Configuration,
     ids::{DiskNonce, NodeId, Revision},

@@ -6,7 +6,7 @@
 
 use super::{World, event_queue::Class, item::Item};
 use crate::{oracle::Oracle, outcome::Counter};
-use ios_core::{
+use iosdb_core::{
     ids::NodeId,
     time::{Span, Time},
     wire::{self, Framed},

@@ -4,7 +4,7 @@
 use super::{bulk_lane::Signal, claims::ClaimStep, faults::Occurrence, trace_event::MessageId, watches::WatchStep};
 use crate::choice::mix;
 use crate::scenario::event::Subject;
-use ios_core::{
+use iosdb_core::{
     ids::{ConnectionId, NodeId, OpId},
     interface::{DiskResult, Input},
     message::{ClientRequest, ClientResponse, PeerMessage},

@@ -15,7 +15,7 @@ use crate::{
     scenario::{End, SyncFate, Target},
     simulation::AnyService,
 };
-use ios_core::{
+use iosdb_core::{
     Node, NodeConfig, OpenError,
     ids::{Incarnation, NodeId},
     journal::Recovered,

@@ -27,7 +27,7 @@ use crate::{
     scenario::{Liveness, Operation, Target, Verb},
     simulation::AnyService,
 };
-use ios_core::{
+use iosdb_core::{
     Node,
     ids::{Index, NodeId, NodeSet, View},
     level,

@@ -13,7 +13,7 @@
 
 use super::{World, event_queue::Class, item::Item, process::Process, trace_event::FaultText};
 use crate::{oracle::Oracle, outcome::Counter};
-use ios_core::{
+use iosdb_core::{
     ids::{Incarnation, NodeId},
     journal::Recovered,
     time::Span,

@@ -2,7 +2,7 @@
 //!
 //! [`World::run`] is a pure function of a [`Scenario`]: a discrete-event simulation that takes one item after the other
 //! from the event queue (a delivery, a deadline, the end of a disk operation, a fault, the next operation of a client).
-//! Each member's node is driven through [`Node::step`](ios_core::Node::step), and its outputs are performed one by one.
+//! Each member's node is driven through [`Node::step`](iosdb_core::Node::step), and its outputs are performed one by one.
 //! A line of the plan may crash the member between any two of them; the rest is then never performed. The ghost, which
 //! checks the protocol's invariants, sees every output before it takes effect.
 //!
@@ -87,12 +87,12 @@ use crate::{
 };
 use availability::Availability;
 use backups::BackupCopy;
-use checker::history::History;
 use claims::Lock;
 use client::{Connection, Record, SimClient};
 use event_queue::{Class, EventQueue};
 use fault_budget::FaultBudget;
-use ios_core::{
+use iosdb_checker::history::History;
+use iosdb_core::{
     NodeConfig,
     client::ClientOutput,
     ids::{Index, NodeId, NodeSet},

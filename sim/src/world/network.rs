@@ -21,7 +21,7 @@ use crate::{
         order::RANKS,
     },
 };
-use ios_core::{
+use iosdb_core::{
     ids::{Index, NodeId, NodeSet, View},
     time::{Span, Time},
 };

@@ -2,7 +2,7 @@
 
 use super::World;
 use crate::{oracle::Oracle, outcome::Counter};
-use ios_core::{
+use iosdb_core::{
     batch::Batch,
     ids::{Index, NodeId},
     interface::{Ignored, Learned, Note, StepDown},

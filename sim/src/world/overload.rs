@@ -24,7 +24,7 @@ use crate::{
     outcome::Counter,
     scenario::{Action, Links, Operation, Order, Scenario, Target, Verb},
 };
-use ios_core::{
+use iosdb_core::{
     batch::{Batch, Command},
     ids::{Digest, NodeId, NodeSet, Sequence, SessionId, View},
     interface::{Note, StepDown},
@@ -47,7 +47,7 @@ const QUEUED: u64 = 8;
 /// While a learner catches up, writes get one part in this many of the bottleneck: `Pace` of the core.
 const SHARE_BESIDE_LEARNER: u64 = 3;
 /// Smaller frames and requests are repeated freely, and are not counted.
-const LARGE: u64 = ios_core::batch::LARGE as u64;
+const LARGE: u64 = iosdb_core::batch::LARGE as u64;
 /// A link may carry each request this many times: in a proposal, in a fetch, and in a snapshot.
 const COPIES: u64 = 3;
 

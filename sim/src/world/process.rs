@@ -8,7 +8,7 @@ use super::{
     lying_disk::DiskVersion,
 };
 use crate::simulation::AnyService;
-use ios_core::{
+use iosdb_core::{
     Node,
     ids::{Incarnation, NodeId, View},
     interface::Timer,

@@ -9,7 +9,7 @@
 
 use super::{World, disk::Fate};
 use crate::{choice::Stream, coverage::Mark, ghost::Outcome, oracle::Oracle, scenario::Action, simulation::AnyService};
-use ios_core::{
+use iosdb_core::{
     ids::{NodeId, NodeSet},
     journal::seal,
     recover::{Recovery, Remains},

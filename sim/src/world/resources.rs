@@ -8,7 +8,7 @@
 
 use super::{World, bulk_lane::Lane, event_queue::Class, item::Item};
 use crate::scenario::{Action, Scenario};
-use ios_core::{
+use iosdb_core::{
     ids::{NodeId, OpId},
     interface::{DiskAction, FileId},
     message::{ClientRequest, ClientResponse, PeerMessage},

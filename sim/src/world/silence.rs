@@ -19,7 +19,7 @@ use crate::{
     outcome::Counter,
     scenario::{Liveness, Target},
 };
-use ios_core::{ids::Index, message::Status, service::Service, time::Span};
+use iosdb_core::{ids::Index, message::Status, service::Service, time::Span};
 
 /// Sessions and leases must expire if their time to live is at most this part of the phase.
 const EXPIRY_PART: u64 = 4;

@@ -6,8 +6,8 @@ use crate::{
     simulation::{Call, Random, Request, Subject},
 };
 use bytes::Bytes;
-use checker::history::{self, Answer, Data, Verb};
-use ios_core::{
+use iosdb_checker::history::{self, Answer, Data, Verb};
+use iosdb_core::{
     client::{Ask, Outcome},
     message::ReadMode,
 };

@@ -9,7 +9,7 @@
 
 use super::{Phase, World, event_queue::Class, item::Item};
 use crate::{choice::Stream, oracle::Oracle, outcome::Counter};
-use ios_core::{
+use iosdb_core::{
     client::{Ask, ClientInput, ClientOutput, OperationId, Outcome},
     ids::{LeaseId, NodeId, Revision},
     message::ReadMode,
@@ -166,7 +166,7 @@ impl World {
             }
             _ => {
                 // A restored cluster has no revision before its first change either.
-                let back = (checker::history::store::changes(latest) - 1).min(100);
+                let back = (iosdb_checker::history::store::changes(latest) - 1).min(100);
                 let at = Revision(draw(latest.0 - back, latest.0, 5));
                 client.teller.at = Some(at);
                 let mut end = Vec::new();
@@ -239,7 +239,7 @@ impl World {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ios_core::{ids::Index, service::Applied};
+    use iosdb_core::{ids::Index, service::Applied};
 
     #[test]
     fn a_transfer_in_part_and_half_a_pair_are_found() {

@@ -6,8 +6,8 @@ use crate::{
     generator::{Profile, generate},
     scenario::{Liveness, Workload},
 };
-use checker::history::{Answer, Data, Marks, Outcome as Past, Verb};
-use ios_core::{
+use iosdb_checker::history::{Answer, Data, Marks, Outcome as Past, Verb};
+use iosdb_core::{
     ids::{ClusterId, ConnectionId, DiskNonce, Incarnation, Index, Revision},
     interface::{DiskError, Fault, FileId},
     journal::SnapshotSeal,

@@ -8,8 +8,8 @@ use super::{
     trace_event::{DiskWork, Loss, MessageId, TraceEvent},
 };
 use crate::scenario::{End, event::Subject};
-use checker::history;
-use ios_core::{
+use iosdb_checker::history;
+use iosdb_core::{
     client::Outcome,
     ids::{ConnectionId, NodeId, OpId},
     interface::DiskAction,

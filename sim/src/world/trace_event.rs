@@ -24,8 +24,8 @@ use crate::{
     oracle::Violation,
     scenario::{Action, End, event::Subject},
 };
-use checker::history::Outcome;
-use ios_core::{
+use iosdb_checker::history::Outcome;
+use iosdb_core::{
     client::ClientNote,
     ids::{Digest, Index, NodeId, NodeSet, OpId, View},
     interface::{DiskError, Fault, FileId, Note},

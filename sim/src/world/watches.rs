@@ -8,8 +8,8 @@
 use super::{World, claims::is_of_lock, event_queue::Class, item::Item, tellers::is_of_tellers};
 use crate::{choice::Stream, oracle::Oracle, outcome::Counter};
 use bytes::Bytes;
-use checker::history::{self, LeftOut};
-use ios_core::{
+use iosdb_checker::history::{self, LeftOut};
+use iosdb_core::{
     client::{ClientInput, WatchEnd, WatchId},
     ids::{NodeId, Revision},
     message::Refusal,
@@ -301,7 +301,7 @@ impl World {
 mod tests {
     use super::*;
     use crate::scenario::Scenario;
-    use ios_core::{ids::LeaseId, service::store::codec::encode_list};
+    use iosdb_core::{ids::LeaseId, service::store::codec::encode_list};
 
     const fn put<'a>(revision: u64, key: &'a [u8]) -> Event<'a> {
         let marks =

@@ -1,7 +1,7 @@
 //! Badly behaved clients: connections that stay silent, send garbage, or request data and never read it.
 
 use bytes::Bytes;
-use ios_core::{
+use iosdb_core::{
     message::ClientRequest,
     service::store::{Operation, request::encode},
     wire::{Encoder, Framed},

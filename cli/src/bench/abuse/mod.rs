@@ -25,18 +25,18 @@ use crate::{
 };
 use clap::Args;
 use clients::{AbusiveClients, ClientCounts, LARGE, LARGE_KEY, Observed, Targets};
-use ios_core::{
+use iosdb_core::{
     service::{
         Access,
         store::{Operation, request::encode},
     },
     time::Span,
 };
-use processes::ProcessCluster;
-use runtime::{
+use iosdb_server::{
     client::{ask_status, find_cluster},
     server::{ClientLimits, raise_file_limit},
 };
+use processes::ProcessCluster;
 use serde_json::{Value, json};
 use std::{net::SocketAddr, path::PathBuf};
 

@@ -9,8 +9,8 @@ use crate::{
     },
     exit::{Exit, Failure},
 };
+use iosdb_server::clock::unix_ns;
 use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
-use runtime::clock::unix_ns;
 use std::path::Path;
 
 /// No snapshots. One would take half of a slow disk for several steps, whatever their load, and then steps could not be

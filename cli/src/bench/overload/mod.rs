@@ -19,13 +19,13 @@ use crate::{
 };
 use clap::{Args, ValueEnum};
 use cluster::NarrowCluster;
-use ios_core::{ids::LeaseId, time::Span};
-use load::Writers;
-use report::{Refreshes, Report, Step};
-use runtime::{
+use iosdb_core::{ids::LeaseId, time::Span};
+use iosdb_server::{
     client::{Store, StoreError},
     clock::Clock,
 };
+use load::Writers;
+use report::{Refreshes, Report, Step};
 use std::{
     fs,
     path::PathBuf,

@@ -9,7 +9,7 @@ use crate::{
     exit::Failure,
     output::{columns, data, format_span, line},
 };
-use ios_core::time::Span;
+use iosdb_core::time::Span;
 use serde_json::{Value, json};
 
 /// The least goodput at the highest load, as a share of the best step.

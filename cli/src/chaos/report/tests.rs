@@ -1,8 +1,8 @@
 //! Tests of the report's text, and of the verdict on a history with a lost write.
 
 use super::*;
-use checker::history::{Answer, Outcome, Verb};
 use expect_test::expect;
+use iosdb_checker::history::{Answer, Outcome, Verb};
 
 fn report() -> Report {
     let round = |fault, began, outcome| Round { fault, began: Time(began), over: Time(began + 5), outcome };

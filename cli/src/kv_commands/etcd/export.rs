@@ -21,11 +21,11 @@ use crate::{
     output::line,
 };
 use bytes::Bytes;
-use ios_core::{
+use iosdb_core::{
     ids::{LeaseId, Revision},
     service::store::Part,
 };
-use ios_gateway::messages::{
+use iosdb_gateway::messages::{
     etcdserverpb::{DeleteRangeRequest, LeaseGrantRequest, PutRequest},
     mvccpb::KeyValue,
 };

@@ -1,11 +1,11 @@
 //! One connection to an etcd, and the few calls that an import or an export needs.
 
 use super::stream::{Stream, Tls};
-use ios_core::{
+use iosdb_core::{
     ids::LeaseId,
     time::{Span, Time},
 };
-use ios_gateway::{
+use iosdb_gateway::{
     client::{Call, CallError, Client},
     messages::{
         etcdserverpb::{
@@ -15,11 +15,11 @@ use ios_gateway::{
         mvccpb::KeyValue,
     },
 };
-use prost::{Message, bytes::Bytes};
-use runtime::{
+use iosdb_server::{
     client::connect,
     clock::{Clock, until},
 };
+use prost::{Message, bytes::Bytes};
 use std::{
     collections::BTreeSet,
     io::{ErrorKind, Read, Write},

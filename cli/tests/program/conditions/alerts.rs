@@ -56,7 +56,7 @@ fn every_alert_links_to_its_section_of_the_runbook() {
 #[test]
 fn every_condition_has_an_alert() {
     let rules = read("deploy/alerts.yml");
-    for condition in runtime::conditions::ALL {
+    for condition in iosdb_server::conditions::ALL {
         let (alert, name) = (alert_of(condition.name), condition.name);
         let rule = rules.split("- alert: ").find(|rule| rule.starts_with(&format!("{alert}\n"))).expect(name);
         assert!(rule.contains(&format!("ios_condition{{name=\"{name}\"}} == 1")), "{rule}");

@@ -313,10 +313,10 @@ fn an_alarm_that_an_operator_raises_holds_at_all_members_and_after_a_restart() {
 fn clients_beyond_the_limits() {
     let cluster = Cluster::start(1, "[node]\nclients_max = 10\nclients_memory = 4194304\n");
     cluster.ios(&["put", "a", &"v".repeat(100_000)]);
-    let mut encoder = ios_core::wire::Encoder::default();
+    let mut encoder = iosdb_core::wire::Encoder::default();
     let mut frame = |request| encoder.encode(&request).unwrap().concat();
-    let hello = frame(ios_core::message::ClientRequest::Hello { tag: 0 });
-    let read = frame(ios_core::message::ClientRequest::Read { tag: 1, payload: vec![0; 1 << 20].into() });
+    let hello = frame(iosdb_core::message::ClientRequest::Hello { tag: 0 });
+    let read = frame(iosdb_core::message::ClientRequest::Read { tag: 1, payload: vec![0; 1 << 20].into() });
     let open = |bytes: &[u8]| {
         let mut socket = connect(cluster.client_address(0));
         // The member may close the connection meanwhile.

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::fixture::eventually;
 use bytes::Bytes;
-use ios_gateway::messages::etcdserverpb::{
+use iosdb_gateway::messages::etcdserverpb::{
     CompactionRequest, CompactionResponse, Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseGrantResponse,
     LeaseRevokeRequest, LeaseRevokeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp,
     TxnRequest, TxnResponse, WatchCreateRequest, request_op::Request,

@@ -1,7 +1,7 @@
 //! Random requests. Keys, values and leases are few, so that requests meet each other, and corner values are frequent.
 
 use bytes::Bytes;
-use ios_gateway::messages::etcdserverpb::{
+use iosdb_gateway::messages::etcdserverpb::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest,
     compare::TargetUnion, request_op::Request,
 };

@@ -14,7 +14,7 @@ use crate::{
     fixture::{Cluster, is_required, own_address},
 };
 use generator::Generator;
-use ios_gateway::{
+use iosdb_gateway::{
     client::CallError,
     messages::{
         etcdserverpb::{

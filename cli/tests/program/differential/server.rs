@@ -1,7 +1,7 @@
 //! A blocking gRPC client of one server, which is Ios or etcd.
 
 use crate::fixture::{TIMEOUT, connect};
-use ios_gateway::client::{Call, CallError, Client};
+use iosdb_gateway::client::{Call, CallError, Client};
 use prost::Message;
 use std::{
     io::{ErrorKind, Read, Write},

@@ -2,7 +2,7 @@
 
 use super::{Comparison, server::Server, without_identity};
 use crate::fixture::TIMEOUT;
-use ios_gateway::{
+use iosdb_gateway::{
     client::Call,
     messages::{
         etcdserverpb::{

@@ -1,6 +1,6 @@
 //! The messages of etcd, generated from the definitions in `runtime/gateway/proto`.
 //!
-//! `UPDATE_EXPECT=1 cargo test -p ios-gateway --test generated` writes them again.
+//! `UPDATE_EXPECT=1 cargo test -p iosdb-gateway --test generated` writes them again.
 
 #[rustfmt::skip]
 pub mod authpb;

@@ -10,7 +10,7 @@ use crate::{
     error::{Code, Error},
     messages::etcdserverpb::{AlarmMember, AlarmRequest, AlarmResponse, AlarmType, alarm_request::AlarmAction},
 };
-use ios_core::{
+use iosdb_core::{
     client::Ask,
     message::{Alarm, AlarmKind, Storage},
     service::store::{List, Operation},

@@ -10,7 +10,7 @@ use crate::{
         ResponseHeader,
     },
 };
-use ios_core::{
+use iosdb_core::{
     ids::{NodeId, NodeSet},
     membership::{Addresses, Disk, Edit, Roster},
     message::{ClientRequest, ClientResponse, Refusal, check_address, is_wildcard},

@@ -9,7 +9,7 @@ use crate::{
         ResignRequest, ResignResponse,
     },
 };
-use ios_core::{
+use iosdb_core::{
     ids::{LeaseId, Revision},
     service::store::{Keys, Watch},
 };

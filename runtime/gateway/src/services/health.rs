@@ -7,7 +7,7 @@ use crate::{
     calls::{Call, News},
     error::{self, Error},
 };
-use ios_core::time::Span;
+use iosdb_core::time::Span;
 use prost::Message;
 use std::collections::BTreeMap;
 

@@ -14,7 +14,7 @@ use crate::{
     },
 };
 use bytes::Bytes;
-use ios_core::{
+use iosdb_core::{
     client::Ask,
     ids::{LeaseId, Revision},
     service::store::{Attach, Operation, Outcome, Put},

@@ -10,7 +10,7 @@ use crate::{
         LeaseTimeToLiveResponse,
     },
 };
-use ios_core::{
+use iosdb_core::{
     client::Ask,
     ids::LeaseId,
     message::ReadMode,

@@ -6,7 +6,7 @@ use crate::{
     error::Error,
     messages::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse},
 };
-use ios_core::{client::Ask, service::store::Operation};
+use iosdb_core::{client::Ask, service::store::Operation};
 
 pub async fn lock(call: &Call, lock: LockRequest) -> Result<LockResponse, Error> {
     let (revision, place) = queue::enter(call, &lock.name, lock.lease, b"").await?;

@@ -12,7 +12,7 @@ use crate::{
     },
 };
 use bytes::Bytes;
-use ios_core::{
+use iosdb_core::{
     client::Ask,
     ids::{Index, NodeId, Revision},
     journal::SnapshotSeal,

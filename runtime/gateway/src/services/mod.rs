@@ -22,7 +22,7 @@ use crate::{
     },
 };
 use bytes::Bytes;
-use ios_core::service::store::{self, Keys, Operation, Pair, Reply, codec::encode_list};
+use iosdb_core::service::store::{self, Keys, Operation, Pair, Reply, codec::encode_list};
 use prost::Message;
 use std::pin::Pin;
 

@@ -9,7 +9,7 @@ use crate::{
     error::{self, Error},
 };
 use bytes::Bytes;
-use ios_core::{
+use iosdb_core::{
     client::Ask,
     ids::{LeaseId, Revision},
     message::{ReadMode, Refusal},

@@ -19,7 +19,7 @@ use crate::{
     },
 };
 use bytes::Bytes;
-use ios_core::{
+use iosdb_core::{
     client::Ask,
     ids::Revision,
     message::ReadMode,

@@ -15,7 +15,7 @@ use crate::{
     },
 };
 use bytes::Bytes;
-use ios_core::{
+use iosdb_core::{
     client::Ask,
     ids::{LeaseId, Revision},
     service::store::{self, Keys, List, OPERATIONS_MAX, Operation, Outcome, Range, Relation, Target, codec::Item},

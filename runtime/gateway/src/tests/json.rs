@@ -1,7 +1,7 @@
 //! The JSON gateway: its paths, its form of messages, streams and errors.
 
 use super::World;
-use ios_core::time::Span;
+use iosdb_core::time::Span;
 use serde_json::{Value, json};
 
 const CONNECTION: u64 = 9;

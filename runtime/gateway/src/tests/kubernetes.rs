@@ -13,7 +13,7 @@ use crate::messages::etcdserverpb::{
     response_op::Response,
     watch_request::RequestUnion,
 };
-use ios_core::time::Span;
+use iosdb_core::time::Span;
 
 const PODS: (&str, &str) = ("/registry/pods/", "/registry/pods0");
 

@@ -6,7 +6,7 @@ use crate::messages::etcdserverpb::{
     LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
     PutRequest, PutResponse, RangeRequest,
 };
-use ios_core::time::Span;
+use iosdb_core::time::Span;
 
 fn grant(world: &mut World, ttl: i64, id: i64) -> Result<LeaseGrantResponse, super::Failure> {
     world.call("/etcdserverpb.Lease/LeaseGrant", &LeaseGrantRequest { ttl, id })

@@ -9,7 +9,7 @@ use crate::{
         watch_request::RequestUnion,
     },
 };
-use ios_core::{
+use iosdb_core::{
     client::Ask,
     service::store::{Operation, codec::encode_list},
 };

@@ -12,7 +12,7 @@ use crate::{
         v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse},
     },
 };
-use ios_core::{
+use iosdb_core::{
     client::{Outcome, WhyUnknown},
     time::Span,
 };

@@ -5,7 +5,7 @@ use crate::messages::etcdserverpb::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest,
     MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse,
 };
-use ios_core::{
+use iosdb_core::{
     configuration::ConfigurationDraft,
     ids::{DiskNonce, Epoch, Index, NodeId},
     membership::{Addresses, Disk, Edit, Roster},

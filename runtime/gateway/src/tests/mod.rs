@@ -18,7 +18,7 @@ use crate::{
     messages::etcdserverpb::{PutRequest, PutResponse, RangeRequest, RangeResponse},
 };
 use bytes::Bytes;
-use ios_core::{
+use iosdb_core::{
     client::{Ask, Outcome, WhyNotDone},
     ids::{ClusterId, Incarnation, Index, NodeId, View},
     journal::SnapshotSeal,

@@ -10,7 +10,7 @@ use crate::{
     },
     services::health::{HealthCheckRequest, HealthCheckResponse, HealthListResponse},
 };
-use ios_core::{
+use iosdb_core::{
     client::{Outcome, WhyUnknown},
     ids::Revision,
     time::Span,

@@ -12,7 +12,7 @@ use crate::{
         mvccpb::event::EventType,
     },
 };
-use ios_core::{
+use iosdb_core::{
     client::{Outcome, WhyNotDone},
     message::{ClientResponse, Refusal, RequestKey},
     time::Span,

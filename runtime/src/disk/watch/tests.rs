@@ -3,7 +3,7 @@
 use super::*;
 use crate::disk::{Files, Persistence};
 use bytes::Bytes;
-use ios_core::interface::{DiskAction, DiskResult};
+use iosdb_core::interface::{DiskAction, DiskResult};
 use std::process::{Command, Stdio};
 
 const FIRST: FileId = FileId::Segment(1);

@@ -1,7 +1,7 @@
 //! Sessions, errors, and the renewal of certificates.
 
 use super::{reload::Reloader, *};
-use ios_core::time::Time;
+use iosdb_core::time::Time;
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, date_time_ymd,
 };

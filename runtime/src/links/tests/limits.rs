@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::links::{clients::SURPLUS_MAX, peers::UNIDENTIFIED_MAX};
-use ios_core::{
+use iosdb_core::{
     ids::{Sequence, SessionId},
     message::{Refusal, RequestKey},
 };
@@ -33,7 +33,7 @@ fn surplus_connections_are_refused_until_a_place_is_free() {
     let _second = side.connect();
     let mut third = side.connect();
     let read = ClientRequest::Read { tag: 5, payload: Bytes::from_static(b"x") };
-    let session = SessionId { index: ios_core::ids::Index(1), position: 0 };
+    let session = SessionId { index: iosdb_core::ids::Index(1), position: 0 };
     let write = ClientRequest::Write {
         session,
         sequence: Sequence(1),

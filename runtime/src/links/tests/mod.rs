@@ -11,7 +11,7 @@ use super::{
     read_buffer::ReadBuffer,
 };
 use bytes::Bytes;
-use ios_core::{
+use iosdb_core::{
     ids::{ConnectionId, DiskNonce, Incarnation, NodeId, NodeSet, View},
     interface::Input,
     message::{ClientRequest, ClientResponse, Hello, PeerMessage},

@@ -7,7 +7,7 @@
 
 use super::{Answer, Marks, Outcome, Verb};
 use bytes::Bytes;
-use ios_core::{
+use iosdb_core::{
     backup::DISTANCE,
     ids::Revision,
     service::store::{

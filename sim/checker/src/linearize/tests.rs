@@ -459,7 +459,7 @@ fn large_histories_take_one_walk() {
 #[test]
 fn the_model_and_the_real_store_answer_alike() {
     use crate::history::store::{done, encode_request};
-    use ios_core::{
+    use iosdb_core::{
         ids::Index,
         service::{Applied, Service, store},
         time::Time,

@@ -5,7 +5,7 @@ mod durable;
 mod epochs;
 
 use super::*;
-use ios_core::{
+use iosdb_core::{
     batch::{Batch, BatchBuilder, Command, Stamp},
     configuration::ConfigurationDraft,
     ids::{ConnectionId, Digest, DiskNonce, Incarnation},

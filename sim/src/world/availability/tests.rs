@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::scenario::{Liveness, Scenario};
-use ios_core::ids::{Index, SessionId};
+use iosdb_core::ids::{Index, SessionId};
 
 type Case = (&'static str, fn(&mut World, Time, NodeId, NodeId));
 

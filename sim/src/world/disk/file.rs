@@ -3,7 +3,7 @@
 use super::{Aftermath, Doubt, Fate, SECTOR};
 use crate::world::extents::Extents;
 use bytes::Bytes;
-use ios_core::interface::FileId;
+use iosdb_core::interface::FileId;
 
 /// A write that no sync has covered yet.
 #[derive(Clone, Debug)]

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::scenario::Liveness;
-use ios_core::{
+use iosdb_core::{
     batch::Batch,
     configuration::ConfigurationDraft,
     ids::{DiskNonce, OpId},

@@ -12,7 +12,7 @@ use crate::{
     },
     world::{World, item::Item},
 };
-use ios_core::{
+use iosdb_core::{
     configuration::{self, Configuration},
     ids::{Epoch, NodeId},
     level,

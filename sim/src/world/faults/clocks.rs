@@ -17,7 +17,7 @@ use crate::{
     },
     world::{World, trace_event::FaultText},
 };
-use ios_core::{
+use iosdb_core::{
     ids::NodeId,
     time::{Span, Time},
 };

@@ -20,7 +20,7 @@ use crate::{
         trace_event::{FaultText, TraceEvent},
     },
 };
-use ios_core::{ids::NodeId, time::Span};
+use iosdb_core::{ids::NodeId, time::Span};
 use std::{fmt, mem};
 
 /// The component that is slow.

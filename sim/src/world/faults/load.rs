@@ -12,7 +12,7 @@ use crate::{
     },
     world::{World, client::Origin, item::Item, trace_event::FaultText},
 };
-use ios_core::{ids::NodeId, time::Span};
+use iosdb_core::{ids::NodeId, time::Span};
 use std::fmt;
 
 /// The number of keys that a load writes.

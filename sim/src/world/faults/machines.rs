@@ -7,7 +7,7 @@ use crate::{
     scenario::{Action, Cluster, End, Target, argument::Keyword},
     world::{World, trace_event::TraceEvent},
 };
-use ios_core::{ids::NodeId, interface::Input, message::ClientRequest, time::Span};
+use iosdb_core::{ids::NodeId, interface::Input, message::ClientRequest, time::Span};
 
 /// True if the whole machine loses power, which puts unsynced writes in doubt. False if only the process dies; the page
 /// cache then survives.

@@ -14,7 +14,7 @@ use crate::{
     },
     world::{World, item::Item, lying_disk::DiskVersion, trace_event::FaultText},
 };
-use ios_core::{
+use iosdb_core::{
     ids::{Epoch, NodeId, NodeSet},
     journal,
     membership::{Edit, Roster, Setting},

@@ -7,7 +7,7 @@ use crate::{
     scenario::{Lasting, Scenario, argument::Argument, check, parse::Words},
     world::{World, trace_event::FaultText},
 };
-use ios_core::{
+use iosdb_core::{
     ids::{NodeId, View},
     interface::Input,
     message::PeerMessage,

@@ -40,7 +40,7 @@ use crate::{
         parse::{Words, unknown},
     },
 };
-use ios_core::{
+use iosdb_core::{
     ids::{Index, NodeId, NodeSet},
     time::Span,
 };

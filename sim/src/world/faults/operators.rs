@@ -9,8 +9,8 @@ use crate::{
     world::{World, client::Record, client_driver::OPERATOR},
 };
 use bytes::Bytes;
-use checker::history::Outcome;
-use ios_core::{
+use iosdb_checker::history::Outcome;
+use iosdb_core::{
     ids::{Index, NodeId, Sequence, SessionId},
     interface::Input,
     message::{ClientRequest, ClientResponse, Refusal, RequestKey},
@@ -103,7 +103,8 @@ impl World {
     /// refused.
     fn answered_writes(&self) -> Vec<ClientRequest> {
         let operations = self.history.operations().iter();
-        let answered = |operation: &checker::history::Operation| matches!(operation.outcome, Outcome::Done { .. });
+        let answered =
+            |operation: &iosdb_checker::history::Operation| matches!(operation.outcome, Outcome::Done { .. });
         let records = self.records.iter().zip(operations).filter(|(_, operation)| answered(operation));
         let mut writes = records.filter_map(|(Record { key, request, .. }, _)| {
             let (session, sequence) = (*key)?;

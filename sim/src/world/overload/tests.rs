@@ -2,7 +2,7 @@
 
 use super::*;
 use bytes::Bytes;
-use ios_core::{
+use iosdb_core::{
     batch::{BatchBuilder, Stamp},
     ids::Index,
 };

@@ -2,8 +2,8 @@
 
 use super::{DiskWork, Loss, MessageId, TraceEvent};
 use crate::{scenario::argument::Keyword, world::disk::Aftermath};
-use checker::history::{Answer, Outcome};
-use ios_core::{journal::Fact, time::Span};
+use iosdb_checker::history::{Answer, Outcome};
+use iosdb_core::{journal::Fact, time::Span};
 use std::fmt;
 
 impl fmt::Display for Loss {
