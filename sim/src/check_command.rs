@@ -9,7 +9,7 @@ use iosdb_checker::{
     },
     linearize::{Verdict, decide, narrow, picture},
 };
-use sim::{guard::run_caught, oracle::Oracle, outcome::Counter, world};
+use iosdb_sim::{guard::run_caught, oracle::Oracle, outcome::Counter, world};
 use std::path::PathBuf;
 
 #[derive(Args)]

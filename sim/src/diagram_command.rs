@@ -3,7 +3,7 @@
 use crate::source::SeedArgs;
 use clap::Args;
 use iosdb_core::time::Span;
-use sim::{
+use iosdb_sim::{
     diagram::{SHOWN_MAX, Window, diagram, diagram_of_steps, html},
     explore::{Program, Trail, is_trail},
     world::World,

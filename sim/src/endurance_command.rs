@@ -1,7 +1,7 @@
 //! `sim endurance`: command line arguments, and the resource usage of this process.
 
 use clap::Args;
-use sim::{
+use iosdb_sim::{
     scenario::parse,
     study::endurance::{self, Usage},
 };

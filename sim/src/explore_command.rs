@@ -2,7 +2,7 @@
 
 use crate::{CUT_SHORT, EXPECTED, VIOLATED, print, run_command::duration};
 use clap::Args;
-use sim::{
+use iosdb_sim::{
     explore::{Bounds, Explored, Limits, Program, Replayed, Setup, Trail, Verdict, explore, parsed},
     scenario::{Cluster, Expect},
 };

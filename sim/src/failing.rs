@@ -1,6 +1,6 @@
 //! Saves failed runs: a scenario file that reproduces the failure, and a shrunk one that explains it.
 
-use sim::{
+use iosdb_sim::{
     generator::Profile,
     oracle::Oracle,
     report::Violated,

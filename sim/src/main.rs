@@ -21,10 +21,7 @@ use diagram_command::DiagramArgs;
 use endurance_command::EnduranceArgs;
 use explore_command::ExploreArgs;
 use indicatif::{ProgressBar, ProgressStyle};
-use planted_command::PlantedArgs;
-use run_command::RunArgs;
-use shrink_command::ShrinkArgs;
-use sim::{
+use iosdb_sim::{
     coverage,
     generator::{Profile, generate},
     guard::run_caught,
@@ -35,6 +32,9 @@ use sim::{
     story,
     world::{self, World},
 };
+use planted_command::PlantedArgs;
+use run_command::RunArgs;
+use shrink_command::ShrinkArgs;
 use source::SeedArgs;
 use std::{
     fs,

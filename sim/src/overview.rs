@@ -1,6 +1,6 @@
 //! Summarises one run in about a dozen lines: its faults, operations and checks, and the commands that show more.
 
-use sim::{
+use iosdb_sim::{
     oracle::Oracle,
     outcome::{Counter, CounterKind, Outcome},
     scenario::Scenario,

@@ -6,7 +6,7 @@ use crate::{
 };
 use clap::{Args, CommandFactory, error::ErrorKind};
 use indicatif::ProgressBar;
-use sim::{
+use iosdb_sim::{
     generator::{Profile, generate},
     guard::run_caught,
     report::{self, Summary},

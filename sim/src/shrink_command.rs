@@ -2,7 +2,7 @@
 
 use crate::{failing::write, source::SeedArgs};
 use clap::Args;
-use sim::{
+use iosdb_sim::{
     shrink::{BUDGET, Shrunk, shrink},
     world::World,
 };

@@ -2,7 +2,7 @@
 
 use crate::{profile, read};
 use clap::Args;
-use sim::{
+use iosdb_sim::{
     generator::{Profile, generate},
     scenario::{Scenario, parse},
 };

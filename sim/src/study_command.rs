@@ -3,7 +3,7 @@
 use clap::Args;
 use indicatif::ProgressBar;
 use iosdb_core::time::Span;
-use sim::{
+use iosdb_sim::{
     scenario::parse,
     study::{
         Part, Plan,

@@ -4,7 +4,7 @@
 //! writes the results into itself; the browser then prints the page. Without a browser the test prints a message and
 //! passes, unless `IOS_BROWSER_REQUIRED` is set.
 
-use sim::{
+use iosdb_sim::{
     diagram::{Window, diagram, html, model::Counts},
     scenario::Scenario,
     world::World,

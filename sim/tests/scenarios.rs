@@ -4,7 +4,7 @@
 //! line has become idle because another node leads now, look for a seed for which the story is true again. If there is
 //! none, find out why.
 
-use sim::{
+use iosdb_sim::{
     explore::{Program, Trail},
     report,
     scenario::{Expect, Scenario},

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-#[path = "../examples/counter.rs"]
+#[path = "../engine/examples/counter.rs"]
 mod counter;
 
 #[test]
@@ -19,7 +19,7 @@ fn the_example_finds_its_bug_and_draws_it() {
 fn the_page_shows_the_example() {
     let root = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
     let page = fs::read_to_string(format!("{root}/docs/your-own-service.md")).unwrap();
-    let example = fs::read_to_string(format!("{root}/sim/examples/counter.rs")).unwrap();
+    let example = fs::read_to_string(format!("{root}/sim/engine/examples/counter.rs")).unwrap();
     let (_, code) = example.split_once("\n\n").expect("a comment precedes the code");
-    assert!(page.contains(&format!("```rust\n{code}```\n")), "copy sim/examples/counter.rs into the page");
+    assert!(page.contains(&format!("```rust\n{code}```\n")), "copy sim/engine/examples/counter.rs into the page");
 }

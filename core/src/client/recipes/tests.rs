@@ -1,6 +1,6 @@
 //! Scripts of recipes that talk to a real store. Each checks one rule, and prints the inputs (`>`) and the outputs.
 //!
-//! `sim/src/recipes/` runs the same recipes with faults, and checks that they exclude each other.
+//! `sim/engine/src/recipes/` runs the same recipes with faults, and checks that they exclude each other.
 
 use super::*;
 use crate::{
