@@ -1,6 +1,7 @@
 //! Tries the addresses of members before a command accepts them.
 
 use crate::{config::ClusterFile, output::notice};
+use iosdb_client::{AskError, WRONG_PORT, ask};
 use iosdb_core::{
     configuration::Change,
     ids::NodeId,
@@ -8,10 +9,7 @@ use iosdb_core::{
     message::{ClientRequest, ClientResponse},
     time::Span,
 };
-use iosdb_server::{
-    client::{AskError, WRONG_PORT, ask},
-    names::Address,
-};
+use iosdb_net::names::Address;
 use std::{
     io,
     net::{IpAddr, UdpSocket},

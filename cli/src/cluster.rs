@@ -7,6 +7,7 @@ use crate::{
     output::line,
 };
 use clap::Subcommand;
+use iosdb_client::{ChangeError, Changed, Operator, ask};
 use iosdb_core::{
     configuration::ConfigurationDraft,
     level,
@@ -14,7 +15,6 @@ use iosdb_core::{
     message::{ClientRequest, ClientResponse, InForce},
     units::{duration, size},
 };
-use iosdb_server::client::{ChangeError, Changed, Operator, ask};
 use std::{fmt::Display, str::FromStr};
 
 #[derive(Subcommand, Clone, Debug)]

@@ -6,6 +6,7 @@ use crate::{
     exit::{Exit, Failure},
 };
 use bytes::Bytes;
+use iosdb_client::{BlockingClient, WRONG_PORT, ask};
 use iosdb_core::{
     client::{Ask, ClientOptions, OperationId, Outcome},
     ids::Revision,
@@ -13,10 +14,7 @@ use iosdb_core::{
     service::Access,
     time::Span,
 };
-use iosdb_server::{
-    client::{BlockingClient, WRONG_PORT, ask},
-    names,
-};
+use iosdb_net::names;
 use std::{
     net::{Ipv4Addr, SocketAddr, TcpStream},
     time::Duration,

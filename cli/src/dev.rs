@@ -11,11 +11,9 @@ use crate::{
     shell_commands::{self, ServeCommand, quoted},
     signals, temp_dir,
 };
+use iosdb_client::ask_status;
 use iosdb_core::{ids::NodeId, time::Span};
-use iosdb_server::{
-    client::ask_status,
-    directory::{Directory, DirectoryError, Owner},
-};
+use iosdb_server::directory::{Directory, DirectoryError, Owner};
 use signal_hook::consts::{SIGUSR1, SIGUSR2};
 use std::{
     fs,

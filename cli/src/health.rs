@@ -7,14 +7,12 @@ use crate::{
     members::{Member, ask_all, leader, statuses},
     output::{columns, data, format_span, line},
 };
+use iosdb_client::ask_member;
 use iosdb_core::{
     message::{ClientRequest, ClientResponse},
     time::Span,
 };
-use iosdb_server::{
-    client::ask_member,
-    clock::{Clock, until},
-};
+use iosdb_net::clock::{Clock, until};
 use serde_json::{Value, json};
 use std::{sync::mpsc::channel, time::Duration};
 

@@ -7,11 +7,11 @@ use crate::{
     connection::endpoints,
     exit::{Exit, Failure},
 };
+use iosdb_client::{AskError, ask, ask_member, find_cluster};
 use iosdb_core::{
     ids::NodeId,
     message::{ClientRequest, ClientResponse, Refusal},
 };
-use iosdb_server::client::{AskError, ask, ask_member, find_cluster};
 use std::collections::VecDeque;
 
 /// Sends `request` to the leader. Returns the leader's endpoint and its answer.

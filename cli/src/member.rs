@@ -9,13 +9,13 @@ use crate::{
     output::{columns, data, line, notice},
 };
 use clap::{ArgGroup, Args, Subcommand};
+use iosdb_client::{ChangeError, Changed, Operator, ask_status};
 use iosdb_core::{
     ids::{DiskNonce, Index, NodeId, NodeSet},
     membership::{Addresses, Disk, Edit, Roster, Setting},
     quorum::QuorumSpec,
     time::Span,
 };
-use iosdb_server::client::{ChangeError, Changed, Operator, ask_status};
 use std::{collections::BTreeMap, fmt::Display};
 
 #[derive(Subcommand, Clone, Debug)]

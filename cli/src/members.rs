@@ -7,17 +7,17 @@ use crate::{
     exit::Failure,
     shell_commands::{as_user, is_service, machine},
 };
+use iosdb_client::{AskError, WRONG_PORT, ask};
 use iosdb_core::{
     ids::{ClusterId, Epoch, NodeId},
     message::{ClientRequest, ClientResponse, Launch, Report, Status, is_address},
     time::{Span, Time},
 };
-use iosdb_server::{
-    client::{AskError, WRONG_PORT, ask},
+use iosdb_net::{
     clock::{Clock, unix_ns},
-    directory::{Directory, Owner},
     names,
 };
+use iosdb_server::directory::{Directory, Owner};
 use std::{collections::BTreeSet, io, net::UdpSocket, path::Path};
 
 /// Longest wait for one member, so that one that hangs does not delay the command.

@@ -6,11 +6,11 @@ use crate::{
     leader,
     output::line,
 };
+use iosdb_client::ask;
 use iosdb_core::{
     ids::NodeId,
     message::{ClientRequest, ClientResponse, Refusal},
 };
-use iosdb_server::client::ask;
 
 pub fn run(global: &Global, to: Option<NodeId>) -> Result<Exit, Failure> {
     match leader::command(global, &ClientRequest::Transfer { tag: 0, to })? {

@@ -12,17 +12,14 @@
 //! many that the disk would have to wait.
 
 use crate::{
-    clock::{Clock, unix_ns, until},
     conditions::{self, Monitor},
     disk::Disk,
     etcd::EtcdPort,
     host_info::HostInfo,
     http::PageData,
-    links::{Source, clients::Clients, peers::Peers, read_buffer::ReadBuffer},
-    log_limiter::LogLimiter,
+    links::{Source, clients::Clients, peers::Peers},
     notes::{Counters, NoteLog, log_shortened_heartbeat},
     slow::SlowLog,
-    timer::Timer,
 };
 use iosdb_core::{
     Node,
@@ -34,6 +31,12 @@ use iosdb_core::{
     wire::{Encoder, FrameError},
 };
 use iosdb_gateway::Member;
+use iosdb_net::{
+    clock::{Clock, unix_ns, until},
+    log_limiter::LogLimiter,
+    read_buffer::ReadBuffer,
+    timer::Timer,
+};
 use mio::{Events, Poll};
 use std::{
     collections::VecDeque,

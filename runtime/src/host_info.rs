@@ -3,16 +3,14 @@
 //! A separate thread looks at disk space and memory every few seconds, because `statvfs` blocks while a network file
 //! system hangs, and the event loop must not. A value that cannot be determined is zero.
 
-use crate::{
-    clock::{process_processor_time, unix_ns},
-    disk::SyncTimes,
-};
+use crate::disk::SyncTimes;
 use iosdb_core::{
     ids::NodeId,
     interface::{Note, Output},
     message::{Filled, Host, PeerMessage, Storage},
     time::{Span, Time},
 };
+use iosdb_net::clock::{process_processor_time, unix_ns};
 use rustix::process::{Resource, getrlimit};
 use std::{
     collections::{BTreeMap, VecDeque},

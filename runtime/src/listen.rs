@@ -4,8 +4,9 @@
 //! An orchestrator may publish a member's own name, or configure its address, only after the process has started. So
 //! binding waits for both.
 
-use crate::{clock::Clock, log_limiter::LogLimiter, names, server::ServerError};
+use crate::server::ServerError;
 use iosdb_core::ids::NodeId;
+use iosdb_net::{clock::Clock, log_limiter::LogLimiter, names};
 use mio::net::TcpListener;
 use rustix::net::{AddressFamily, SocketType, sockopt};
 use std::{

@@ -1,11 +1,11 @@
 //! Counts and logs the trace events ([`Note`]) of a node, each kind at a level that fits its frequency.
 
-use crate::log_limiter::LogLimiter;
 use iosdb_core::{
     ids::NodeId,
     interface::Note,
     time::{Span, Time},
 };
+use iosdb_net::log_limiter::LogLimiter;
 use std::{collections::BTreeMap, fmt};
 
 /// Lines of one kind that are logged without rate limit: an election or a start brings a few at once.

@@ -1,10 +1,10 @@
 //! Answers HTTP requests while a member starts. Reading its state may take seconds, and resolving its own name minutes.
 //! Health checks must see during that time that the process is alive and not ready.
 
-use crate::{
+use crate::{etcd::EtcdPort, links::Source};
+use iosdb_net::{
     clock::{Clock, until},
-    etcd::EtcdPort,
-    links::{Source, read_buffer::ReadBuffer},
+    read_buffer::ReadBuffer,
 };
 use mio::{Events, Poll, Waker};
 use std::{

@@ -3,7 +3,6 @@
 pub use crate::links::clients::ClientLimits;
 
 use crate::{
-    clock::{Clock, unix_ns},
     directory::{Directory, DirectoryError, Owner},
     disk::{Disk, Files, Persistence},
     etcd::{
@@ -22,7 +21,6 @@ use crate::{
     notes::Counters,
     opening,
     slow::SlowLog,
-    timer::Timer,
 };
 use iosdb_core::{
     Node, NodeConfig, OpenError,
@@ -35,12 +33,15 @@ use iosdb_core::{
     options::{self, Options},
     service::{self, Application, Service},
 };
+use iosdb_net::random;
+use iosdb_net::{
+    clock::{Clock, unix_ns},
+    timer::Timer,
+};
 use mio::{Interest, Poll, Waker, net::TcpListener};
 use std::{
     collections::BTreeMap,
-    fmt,
-    fs::File,
-    io::{self, Read},
+    fmt, io,
     net::SocketAddr,
     path::{Path, PathBuf},
     sync::{
@@ -508,13 +509,6 @@ fn connections_allowed(wanted: usize, open_files: u64, files_wanted: u64) -> usi
     let missing = usize::try_from(files_wanted.saturating_sub(open_files)).unwrap_or(usize::MAX);
     // At least one, so that an operator can ask what is wrong.
     wanted.saturating_sub(missing).max(1)
-}
-
-/// 128 random bits.
-pub(crate) fn random() -> io::Result<u128> {
-    let mut bytes = [0; 16];
-    File::open("/dev/urandom")?.read_exact(&mut bytes)?;
-    Ok(u128::from_le_bytes(bytes))
 }
 
 /// The bound sockets for peers and clients, which do not accept connections yet.

@@ -10,12 +10,12 @@
 //! The core reports the waiting times, and the event loop measures the computation. Lines are rate-limited and say how
 //! many were suppressed: a slow disk makes all requests slow, and the log is usually on that disk.
 
-use crate::log_limiter::LogLimiter;
 use iosdb_core::{
     ids::Index,
     interface::Note,
     time::{Span, Time},
 };
+use iosdb_net::log_limiter::LogLimiter;
 
 /// Logs slow requests, rate-limited.
 pub(crate) struct SlowLog {

@@ -17,7 +17,7 @@ use iosdb_gateway::{
     backup::{Checksum, Encoder, HEAD_MAX, Head},
     export,
 };
-use iosdb_server::clock::unix_ns;
+use iosdb_net::clock::unix_ns;
 use std::{
     fs::{self, File},
     io::{self, BufRead, BufReader, ErrorKind, IsTerminal, Read},

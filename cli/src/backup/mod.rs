@@ -21,6 +21,7 @@ use crate::{
 };
 use arguments::{Backup, BackupCommand};
 use file::{dated, delete_oldest};
+use iosdb_client::{SnapshotCopy, find_cluster};
 use iosdb_core::{
     configuration::{Configuration, ConfigurationDraft},
     ids::{ClusterId, Revision},
@@ -32,10 +33,7 @@ use iosdb_core::{
     time::Span,
 };
 use iosdb_gateway::backup::{Encoder, Head, utc};
-use iosdb_server::{
-    client::{SnapshotCopy, find_cluster},
-    clock::{Clock, unix_ns},
-};
+use iosdb_net::clock::{Clock, unix_ns};
 use serde_json::json;
 use std::{cmp::Reverse, io, path::Path, thread, time::Duration};
 use target::{Target, Writer, remove_abandoned};

@@ -15,8 +15,8 @@ use crate::{
 };
 use iosdb_core::backup::{Origin, RestoredLeases};
 use iosdb_gateway::backup::utc;
+use iosdb_net::clock::unix_ns;
 use iosdb_server::{
-    clock::unix_ns,
     directory::DirectoryError,
     server::{self, ServerError},
 };

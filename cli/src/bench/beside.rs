@@ -3,13 +3,13 @@
 use super::report::histogram;
 use crate::exit::{Exit, Failure};
 use hdrhistogram::Histogram;
+use iosdb_client::{Completion, Pipeline, PipelineOptions, Watched};
 use iosdb_core::{
     client::{Ask, ClientOptions, OperationId, Outcome},
     ids::{LeaseId, Revision},
     service::store::{Attach, Event, Keys, List, Operation, Put, Watch, codec::encode_list, request::encode},
     time::{Span, Time},
 };
-use iosdb_server::client::{Completion, Pipeline, PipelineOptions, Watched};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{

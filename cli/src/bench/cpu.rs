@@ -4,13 +4,13 @@
 //! `/proc/PID/fd` the sockets of a process. Without `/proc`, or without permission to read it, the time of the servers
 //! is reported as not known.
 
+use iosdb_client::{ask, find_cluster};
 use iosdb_core::{
     ids::ClusterId,
     message::{ClientRequest, ClientResponse},
     time::Span,
 };
-use iosdb_server::{
-    client::{ask, find_cluster},
+use iosdb_net::{
     clock::{process_processor_time, thread_processor_time},
     names::Address,
 };

@@ -19,15 +19,13 @@ use super::{
 };
 use crate::exit::{Exit, Failure};
 use bytes::Bytes;
+use iosdb_client::{Completion, Pipeline, PipelineOptions};
 use iosdb_core::{
     client::{Ask, ClientOptions, OperationId, Outcome},
     message::ReadMode,
     time::{Span, Time},
 };
-use iosdb_server::{
-    client::{Completion, Pipeline, PipelineOptions},
-    clock::unix_ns,
-};
+use iosdb_net::clock::unix_ns;
 use std::collections::VecDeque;
 
 /// Clients per session. A session allows twice as many writes in flight, so that a late one does not block the others.

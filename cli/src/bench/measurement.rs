@@ -2,8 +2,8 @@
 
 use super::{cpu::CpuTime, report::histogram};
 use hdrhistogram::Histogram;
+use iosdb_client::Completion;
 use iosdb_core::{client::Outcome, time::Span};
-use iosdb_server::client::Completion;
 
 /// The measured requests of one run. Only successful requests count for latency and throughput.
 pub struct Measurement {

@@ -18,10 +18,8 @@ use iosdb_core::{
         store::{Operation, request::encode},
     },
 };
-use iosdb_server::{
-    clock::Clock,
-    disk::{Files, Persistence},
-};
+use iosdb_net::clock::Clock;
+use iosdb_server::disk::{Files, Persistence};
 use std::path::Path;
 
 /// Synced writes go round in a file with this many slots. Like the segments of the journal, it is first filled with

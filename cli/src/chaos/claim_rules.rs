@@ -5,11 +5,11 @@
 //! rules for fencing tokens need no clock and always hold.
 
 use iosdb_checker::history::LeftOut;
+use iosdb_client::Change;
 use iosdb_core::{
     ids::Revision,
     time::{Span, Time},
 };
-use iosdb_server::client::Change;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The keys of the lock's queue.

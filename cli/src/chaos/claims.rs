@@ -6,11 +6,9 @@
 
 use super::claim_rules::{GUARDED, LEASED, LOCK, LeaseUse, Records, Turn};
 use crate::exit::Failure;
+use iosdb_client::{Fence, LockGuard, Operation, Store, StoreError, Transaction};
 use iosdb_core::{ids::LeaseId, time::Span};
-use iosdb_server::{
-    client::{Fence, LockGuard, Operation, Store, StoreError, Transaction},
-    clock::{Clock, until},
-};
+use iosdb_net::clock::{Clock, until};
 use rand::Rng;
 use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
 use std::{

@@ -9,12 +9,12 @@ use super::{
     outcome::{FaultOutcome, RunError, failed},
     test_cluster::{TestCluster, no_effect, skipped, took_effect},
 };
+use iosdb_client::ask;
 use iosdb_core::{
     ids::NodeId,
     message::ClientRequest,
     time::{Span, Time},
 };
-use iosdb_server::client::ask;
 use rand::Rng;
 use std::{
     ffi::OsString,

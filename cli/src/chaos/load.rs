@@ -15,15 +15,13 @@ use iosdb_checker::history::{
     self, Data, History, Verb,
     store::{self, encode_request},
 };
+use iosdb_client::BlockingClient;
 use iosdb_core::{
     client::{Ask, ClientOptions, Outcome},
     message::ReadMode,
     time::{Span, Time},
 };
-use iosdb_server::{
-    client::BlockingClient,
-    clock::{Clock, until},
-};
+use iosdb_net::clock::{Clock, until};
 use rand::Rng;
 use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
 use std::{

@@ -8,15 +8,13 @@ use crate::{
     exit::Failure,
     member_process::{self, StartOptions, how_it_ended},
 };
+use iosdb_client::{ask, ask_status};
 use iosdb_core::{
     ids::{DiskNonce, NodeId},
     message::{ClientRequest, ClientResponse, Status},
     time::Span,
 };
-use iosdb_server::{
-    client::{ask, ask_status},
-    server,
-};
+use iosdb_server::server;
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 use rustix::process::{Pid, Signal, kill_process};

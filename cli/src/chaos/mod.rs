@@ -47,7 +47,7 @@ use crate::{
 use arguments::Chaos;
 use claim_rules::Disturbance;
 use iosdb_core::time::Time;
-use iosdb_server::clock::unix_ns;
+use iosdb_net::clock::unix_ns;
 use load::{Load, Observations};
 use members::{Members, own_address, peer_addresses};
 use outcome::{FaultOutcome, RunError};

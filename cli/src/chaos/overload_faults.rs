@@ -7,11 +7,11 @@ use super::{
     test_cluster::{ANSWERED_WITHIN, TestCluster, no_effect, skipped, took_effect},
 };
 use crate::output::format_span;
+use iosdb_client::BlockingClient;
 use iosdb_core::{
     client::{Ask, ClientOptions, Outcome},
     service::store::{Operation, request::encode},
 };
-use iosdb_server::client::BlockingClient;
 use rand::Rng;
 use std::ops::RangeInclusive;
 

@@ -15,7 +15,7 @@
 //! little ([`RECEIVE_BUFFER`]), and the rest waits at the sender.
 
 use iosdb_core::time::{Span, Time};
-use iosdb_server::clock::{Clock, until};
+use iosdb_net::clock::{Clock, until};
 use rand::Rng;
 use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
 use rustix::net::sockopt::set_socket_recv_buffer_size;

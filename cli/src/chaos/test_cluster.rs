@@ -10,7 +10,7 @@ use iosdb_core::{
     ids::Index,
     time::{Span, Time},
 };
-use iosdb_server::clock::{Clock, until};
+use iosdb_net::clock::{Clock, until};
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 use std::{

@@ -4,14 +4,12 @@
 
 use super::claim_rules::Seen;
 use crate::exit::Failure;
+use iosdb_client::{Change, Store, StoreError};
 use iosdb_core::{
     ids::Revision,
     time::{Span, Time},
 };
-use iosdb_server::{
-    client::{Change, Store, StoreError},
-    clock::{Clock, until},
-};
+use iosdb_net::clock::{Clock, until};
 use std::{
     collections::BTreeMap,
     sync::mpsc::{Receiver, channel},

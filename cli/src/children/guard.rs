@@ -11,7 +11,7 @@ use crate::{
     signals,
 };
 use iosdb_core::time::{Span, Time};
-use iosdb_server::clock::{Clock, until};
+use iosdb_net::clock::{Clock, until};
 use rustix::{
     net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg},
     process::{Pid, Signal, WaitOptions, getpid, kill_process, kill_process_group, setsid, wait},

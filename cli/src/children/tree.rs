@@ -4,7 +4,7 @@
 
 use crate::exit::Failure;
 use iosdb_core::time::Span;
-use iosdb_server::clock::Clock;
+use iosdb_net::clock::Clock;
 use rustix::process::{Pid, Signal, kill_process};
 use std::{collections::BTreeMap, fs, thread, time::Duration};
 

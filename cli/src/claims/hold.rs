@@ -8,14 +8,12 @@ use crate::{
     output::notice,
     signals,
 };
+use iosdb_client::PipelinedClient;
 use iosdb_core::{
     client::recipes::{Claim, ClaimOptions, End, Holding, Report, Target},
     time::{Span, Time},
 };
-use iosdb_server::{
-    client::PipelinedClient,
-    clock::{Clock, until},
-};
+use iosdb_net::clock::{Clock, until};
 use signal_hook::consts::SIGWINCH;
 use std::{
     ffi::{OsStr, OsString},

@@ -16,15 +16,13 @@ use crate::{
     signals,
 };
 use arguments::{ClaimCommand, Run};
+use iosdb_client::{PipelineOptions, PipelinedClient};
 use iosdb_core::{
     client::recipes::{End, Observer, Report, Target},
     time::Span,
 };
 use iosdb_gateway::backup::utc;
-use iosdb_server::{
-    client::{PipelineOptions, PipelinedClient},
-    clock::{Clock, unix_ns, until},
-};
+use iosdb_net::clock::{Clock, unix_ns, until};
 use requests::Requests;
 use std::{
     ffi::OsStr,

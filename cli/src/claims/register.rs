@@ -12,15 +12,13 @@ use crate::{
     output::notice,
     signals,
 };
+use iosdb_client::PipelinedClient;
 use iosdb_core::{
     ids::LeaseId,
     service::store::{Compare, Keys, Operation, Outcome, Relation, Target, Transaction},
     time::Span,
 };
-use iosdb_server::{
-    client::PipelinedClient,
-    clock::{Clock, until},
-};
+use iosdb_net::clock::{Clock, until};
 use std::{
     os::unix::ffi::OsStrExt,
     sync::mpsc::{Receiver, RecvTimeoutError, Sender, TryRecvError, channel},

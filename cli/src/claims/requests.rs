@@ -4,6 +4,7 @@ use crate::{
     exit::{Exit, Failure},
     kv_commands::outcome_of,
 };
+use iosdb_client::PipelinedClient;
 use iosdb_core::{
     client::{self, Ask},
     ids::LeaseId,
@@ -11,7 +12,6 @@ use iosdb_core::{
     service::store::{List, Operation, Outcome, Problem, Reply, codec::encode_list},
     time::Span,
 };
-use iosdb_server::client::PipelinedClient;
 
 #[derive(Clone, Copy)]
 pub struct Requests<'a> {

@@ -15,6 +15,7 @@ use crate::{
     temp_dir,
 };
 use bytes::Bytes;
+use iosdb_client::find_cluster;
 use iosdb_core::{
     ids::{LeaseId, Revision},
     service::{
@@ -31,7 +32,6 @@ use iosdb_gateway::{
     backup,
     export::{self, FORMAT},
 };
-use iosdb_server::client::find_cluster;
 use serde::Deserialize;
 use serde_json::json;
 use std::{

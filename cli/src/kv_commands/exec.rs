@@ -12,7 +12,7 @@ use iosdb_core::{
     ids::Revision,
     time::{Span, Time},
 };
-use iosdb_server::clock::Clock;
+use iosdb_net::clock::Clock;
 use std::{
     ffi::{OsStr, OsString},
     os::unix::ffi::OsStringExt,

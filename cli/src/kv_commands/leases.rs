@@ -18,7 +18,7 @@ use iosdb_core::{
     },
     time::{Span, Time},
 };
-use iosdb_server::clock::{Clock, until};
+use iosdb_net::clock::{Clock, until};
 use serde_json::Value;
 
 /// The pause after a failed refresh. Most failures come when `--timeout` has passed, and the lease may soon end.

@@ -9,6 +9,7 @@ use crate::{
     signals,
 };
 use bytes::Bytes;
+use iosdb_client::Watched;
 use iosdb_core::{
     client::WatchEnd,
     ids::Revision,
@@ -19,7 +20,6 @@ use iosdb_core::{
     },
     time::Span,
 };
-use iosdb_server::client::Watched;
 use serde_json::{Map, Value};
 use std::{ffi::OsStr, os::unix::ffi::OsStrExt};
 

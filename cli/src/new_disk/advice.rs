@@ -5,8 +5,9 @@ use crate::{
     config::ClusterFile,
     shell_commands::{ServeCommand, absolute_text, quoted},
 };
+use iosdb_client::ask_status;
 use iosdb_core::{OpenError, interface::Fault, journal::JournalError, message::LinkRefusal, time::Span};
-use iosdb_server::{client::ask_status, directory::DirectoryError, server::ServerError};
+use iosdb_server::{directory::DirectoryError, server::ServerError};
 
 /// Longest wait for each other member, to find one that runs.
 const ASK_WITHIN: Span = Span::millis(250);

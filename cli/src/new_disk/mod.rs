@@ -19,6 +19,7 @@ use crate::{
     members::{ask_all, leader, statuses},
     shell_commands::ServeCommand,
 };
+use iosdb_client::ask_status;
 use iosdb_core::{
     configuration::Configuration,
     ids::{NodeId, NodeSet},
@@ -26,9 +27,8 @@ use iosdb_core::{
     message::Status,
     time::Span,
 };
+use iosdb_net::clock::Clock;
 use iosdb_server::{
-    client::ask_status,
-    clock::Clock,
     directory::Directory,
     server::{self, ServerConfig, ServerError},
 };

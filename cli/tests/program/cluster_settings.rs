@@ -1,11 +1,11 @@
 //! `ios cluster`: changes settings of a running cluster, which all members remember.
 
 use crate::fixture::{Cluster, eventually};
+use iosdb_client::ask;
 use iosdb_core::{
     message::{ClientRequest, ClientResponse},
     time::Span,
 };
-use iosdb_server::client::ask;
 use std::fs;
 
 #[test]

@@ -5,8 +5,8 @@ use crate::{
     fixture::{Cluster, IOS, assert_success, clean, eventually, is_required, own_address},
     readme::{lines, transcript},
 };
+use iosdb_client::{Operation, Store};
 use iosdb_core::time::Span;
-use iosdb_server::client::{Operation, Store};
 use rustix::process::{Pid, Signal, kill_process};
 use std::{
     io::{BufRead, BufReader, Lines, Read},

@@ -9,12 +9,13 @@ use iosdb_checker::{
     },
     linearize::{Verdict, judge},
 };
+use iosdb_client::BlockingClient;
 use iosdb_core::{
     client::{ClientOptions, Outcome},
     service::Access,
     time::Span,
 };
-use iosdb_server::{client::BlockingClient, clock::Clock};
+use iosdb_net::clock::Clock;
 use rustix::process::Signal;
 use std::{
     sync::{

@@ -4,8 +4,8 @@ use crate::{
     etcd::{etcdctl_at, is_installed},
     fixture::{Cluster, assert_success, eventually},
 };
+use iosdb_client::Store;
 use iosdb_core::time::Span;
-use iosdb_server::client::Store;
 use std::{
     sync::{
         Arc,

@@ -2,6 +2,7 @@
 //! dies.
 
 use crate::fixture::{Cluster, IOS, assert_success, clean, eventually};
+use iosdb_client::BlockingClient;
 use iosdb_core::{
     client::{ClientOptions, Outcome},
     service::{
@@ -10,7 +11,6 @@ use iosdb_core::{
     },
     time::Span,
 };
-use iosdb_server::client::BlockingClient;
 use std::process::{Command, Output};
 
 /// The ids of a follower and of the leader.

@@ -1,6 +1,7 @@
 //! Every persistence mode: a member that is killed three times has all acknowledged writes, over many log segments.
 
 use crate::fixture::{Cluster, eventually};
+use iosdb_client::BlockingClient;
 use iosdb_core::{
     client::{ClientOptions, Outcome},
     service::{
@@ -9,7 +10,7 @@ use iosdb_core::{
     },
     time::Span,
 };
-use iosdb_server::{client::BlockingClient, disk::Persistence};
+use iosdb_server::disk::Persistence;
 use std::fs;
 
 /// Writes between two kills: far more than a segment holds.

@@ -1,7 +1,7 @@
 //! The example of the README, word for word.
 
+use iosdb_client::Store;
 use iosdb_core::time::Span;
-use iosdb_server::client::Store;
 use std::error::Error;
 
 /// Registers a name. Of all callers on all machines, only one gets `true`.

@@ -1,14 +1,14 @@
 //! Locks, elections, semaphores and kept leases of the Rust client, as described in `docs/rust-client.md`.
 
-#[path = "../../../runtime/examples/report.rs"]
+#[path = "../../../runtime/client/examples/report.rs"]
 mod report;
 
 use crate::{
     fixture::{Cluster, eventually},
     readme::lines,
 };
+use iosdb_client::{Hold, Leader, Operation, Store, StoreError, Transaction};
 use iosdb_core::time::Span;
-use iosdb_server::client::{Hold, Leader, Operation, Store, StoreError, Transaction};
 use rustix::process::Signal;
 use std::{thread, time::Duration};
 
@@ -30,7 +30,7 @@ fn a_lock_excludes_others_and_its_condition_fails_after_it() {
     let write = |value| Transaction::default().when(first.condition()).then(Operation::put(b"guarded", value));
     assert!(store.commit(&write(b"1")).unwrap().held);
     let late = {
-        let condition = iosdb_server::client::Fence { key: key.into(), token };
+        let condition = iosdb_client::Fence { key: key.into(), token };
         thread::scope(|scope| {
             let waiting = scope.spawn(|| store.lock(b"job").acquire().unwrap());
             assert!(first.release());
@@ -152,7 +152,7 @@ fn a_kept_lease_outlives_its_time_until_it_or_its_store_is_dropped() {
 #[test]
 fn the_example_writes_its_report_under_a_lock() {
     let example = lines(include_str!("../../../docs/rust-client.md"), "rust").join("\n");
-    let source = include_str!("../../../runtime/examples/report.rs");
+    let source = include_str!("../../../runtime/client/examples/report.rs");
     let function = &source[source.find("pub fn report").unwrap()..source.find("\n}\n").unwrap() + 2];
     assert!(example.contains(function), "the page shows another function than the example has");
     let (_cluster, store) = one_member();

@@ -1,13 +1,13 @@
 //! The Rust client at real members, as described in `docs/rust-client.md`, and its example programs.
 
-#[path = "../../../runtime/examples/jobs.rs"]
+#[path = "../../../runtime/client/examples/jobs.rs"]
 mod jobs;
-#[path = "../../../runtime/examples/tickets.rs"]
+#[path = "../../../runtime/client/examples/tickets.rs"]
 mod tickets;
 
 use crate::fixture::{Cluster, eventually};
+use iosdb_client::{Changes, Compare, Operation, Store, StoreError, Transaction};
 use iosdb_core::{client::WhyNotDone, ids::Revision, service::store::Problem, time::Span};
-use iosdb_server::client::{Changes, Compare, Operation, Store, StoreError, Transaction};
 
 const TIMEOUT: Span = Span::secs(15);
 

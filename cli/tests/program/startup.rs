@@ -1,8 +1,8 @@
 //! The start of a member in a difficult environment: unknown host names, missing addresses, and a log that is not read.
 
 use crate::fixture::{Cluster, IOS, TIMEOUT, clean, connect, eventually, own_address};
+use iosdb_client::ask_report;
 use iosdb_core::{ids::NodeId, time::Span};
-use iosdb_server::client::ask_report;
 use rustix::process::{Pid, Signal, kill_process};
 use std::{
     fs::{self, File},

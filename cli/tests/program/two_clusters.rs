@@ -1,6 +1,7 @@
 //! A foreign cluster at the address of a dead member: no client mixes the two, even while other members are down.
 
 use crate::fixture::{Cluster, IOS, assert_success, clean, eventually};
+use iosdb_client::BlockingClient;
 use iosdb_core::{
     client::{ClientOptions, Outcome},
     service::{
@@ -9,7 +10,6 @@ use iosdb_core::{
     },
     time::Span,
 };
-use iosdb_server::client::BlockingClient;
 use rustix::process::Signal;
 use std::{
     process::{Command, Output, Stdio},

@@ -5,8 +5,8 @@ use crate::{
     fixture::{Cluster, eventually},
     readme::transcript,
 };
+use iosdb_client::Store;
 use iosdb_core::time::Span;
-use iosdb_server::client::Store;
 use std::{
     fs,
     io::{BufRead, BufReader, Lines},

@@ -1,12 +1,12 @@
 //! Checks all conditions once a second, logs when they begin and end, and keeps the history that some of them need.
 
 use super::{ALL, Condition};
-use crate::log_limiter::LogLimiter;
 use iosdb_core::{
     ids::Index,
     message::{Refusals, Report},
     time::{Span, Time},
 };
+use iosdb_net::log_limiter::LogLimiter;
 use std::collections::VecDeque;
 
 const CHECK_EVERY: Span = Span::secs(1);

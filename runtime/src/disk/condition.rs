@@ -1,12 +1,12 @@
 //! The state of a data directory, shared by the threads that write to it and the thread that watches it.
 
 use super::{files::OpenFile, watch::is_silent};
-use crate::log_limiter::LogLimiter;
 use iosdb_core::{
     interface::FileId,
     message::Storage,
     time::{Span, Time},
 };
+use iosdb_net::log_limiter::LogLimiter;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{

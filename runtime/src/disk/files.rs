@@ -6,16 +6,14 @@ use super::{
     persistence::Persistence,
     watch::{inode_of, is_absence, is_named},
 };
-use crate::{
-    clock::Clock,
-    directory::{Folder, disk_error, is_shortage},
-};
+use crate::directory::{Folder, disk_error, is_shortage};
 use bytes::Bytes;
 use iosdb_core::{
     interface::{DiskAction, DiskError, DiskResult, FileId},
     message::Storage,
     time::{Span, Time},
 };
+use iosdb_net::clock::Clock;
 use rustix::fs::{OFlags, fstat};
 use std::{
     collections::BTreeSet,

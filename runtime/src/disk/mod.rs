@@ -23,7 +23,7 @@ pub use files::Files;
 pub use persistence::Persistence;
 pub use sync_times::{SLOW_SYNC, SyncTimes};
 
-use crate::{clock::Clock, directory::Directory};
+use crate::directory::Directory;
 use condition::Condition;
 use iosdb_core::{
     ids::OpId,
@@ -31,6 +31,7 @@ use iosdb_core::{
     message::Storage,
     time::{Span, Time},
 };
+use iosdb_net::clock::Clock;
 use mio::Waker;
 use std::{
     collections::VecDeque,

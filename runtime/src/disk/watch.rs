@@ -20,11 +20,9 @@
 //! shutdown.
 
 use super::{STALLED_AFTER, condition::Condition};
-use crate::{
-    clock::Clock,
-    directory::{Directory, Folder},
-};
+use crate::directory::{Directory, Folder};
 use iosdb_core::{interface::FileId, message::Storage, time::Time};
+use iosdb_net::clock::Clock;
 use mio::Waker;
 use rustix::fs::{Stat, StatVfsMountFlags, Timespec, Timestamps, UTIME_NOW, fstat, fstatvfs, futimens};
 use std::{

@@ -1,7 +1,7 @@
 //! Carries out the member calls of etcd. Only the leader takes a change, and a client of etcd may ask any member. So a
 //! thread acts as an [`Operator`], as `ios member` does, starting at this member's own port for clients.
 
-use crate::client::{ChangeError, Changed, Operator};
+use iosdb_client::{ChangeError, Changed, Operator};
 use iosdb_core::{
     membership::Edit,
     message::{ClientResponse, Refusal, RequestKey},

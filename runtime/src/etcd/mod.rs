@@ -20,15 +20,8 @@ pub mod tls;
 
 use crate::{
     http::{self, Form, HttpConfig, Page, PageData, Response, Traffic},
-    links::{
-        Source,
-        acceptor::Acceptor,
-        clients::READ_PER_TURN,
-        deadlines::Deadlines,
-        pipe::{Broken, Pipe},
-    },
+    links::{Source, clients::READ_PER_TURN, deadlines::Deadlines},
     local_client::first_connection,
-    log_limiter::LogLimiter,
     server::ServerConfig,
     text_commands::{OUTCOME_WITHIN, TextCommands},
 };
@@ -42,6 +35,11 @@ use iosdb_core::{
     time::{Span, Time},
 };
 use iosdb_gateway::{Action, Gateway, HttpRequest, Limits, Member, Version, browsers::Names};
+use iosdb_net::{
+    acceptor::Acceptor,
+    log_limiter::LogLimiter,
+    pipe::{Broken, Pipe},
+};
 use mio::{Interest, Registry, event::Event, net::TcpListener};
 use sessions::Sessions;
 use std::{

@@ -4,8 +4,9 @@
 //! Alerts and dashboards rely on these names, so a metric never changes its meaning; a changed one gets a new name.
 
 use super::page_data::{PageData, ROLES, Traffic};
-use crate::{clock::unix_ns, conditions, host_info::process};
+use crate::{conditions, host_info::process};
 use iosdb_core::{message::Storage, time::Span};
+use iosdb_net::clock::unix_ns;
 use std::fmt::{Display, Write};
 
 pub(super) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";

@@ -19,17 +19,9 @@
 
 use super::{
     Source,
-    acceptor::Acceptor,
     connection::{Connection, Stage},
     deadlines::Deadlines,
-    io_uring::{BATCH_MAX, BATCH_MIN, IoBatch},
     memory_budget::{MemoryBudget, UNIDENTIFIED_PART},
-    pipe::{Broken, Pipe},
-    read_buffer::ReadBuffer,
-};
-use crate::{
-    log_limiter::LogLimiter,
-    slab::{Slab, list_once},
 };
 use bytes::Bytes;
 use iosdb_core::{
@@ -38,6 +30,14 @@ use iosdb_core::{
     message::Filled,
     time::{Span, Time},
     wire::Encoded,
+};
+use iosdb_net::{
+    acceptor::Acceptor,
+    io_uring::{BATCH_MAX, BATCH_MIN, IoBatch},
+    log_limiter::LogLimiter,
+    pipe::{Broken, Pipe},
+    read_buffer::ReadBuffer,
+    slab::{Slab, list_once},
 };
 use mio::{Interest, Registry, event::Event, net::TcpListener};
 use std::{collections::VecDeque, io, net::SocketAddr, time::Duration};

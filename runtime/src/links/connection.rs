@@ -1,18 +1,18 @@
 //! One client connection: its stage, backpressure, and the requests read from it.
 
-use super::{
-    io_uring::BatchRead,
-    memory_budget::{Held, MemoryBudget},
-    pipe::Pipe,
-    read_buffer::ReadBuffer,
-    stream::{Lost, PROGRESS_EVERY},
-};
+use super::memory_budget::{Held, MemoryBudget};
 use iosdb_core::{
     ids::ConnectionId,
     interface::Input,
     message::{ANNOUNCEMENT, ClientRequest, ClientResponse, Refusal, RequestKey},
     time::Time,
     wire::{Encoder, FrameReader},
+};
+use iosdb_net::{
+    io_uring::BatchRead,
+    pipe::Pipe,
+    read_buffer::ReadBuffer,
+    stream::{Lost, PROGRESS_EVERY},
 };
 use mio::net::TcpStream;
 use std::{collections::VecDeque, os::fd::BorrowedFd};

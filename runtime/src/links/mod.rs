@@ -1,18 +1,9 @@
 //! TCP connections to peers and clients, and the event sources of the poll.
 
-pub mod pipe;
-pub mod stream;
-pub(crate) mod acceptor;
-#[cfg_attr(
-    not(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64"))),
-    path = "no_io_uring.rs"
-)]
-pub(crate) mod io_uring;
 pub(crate) mod clients;
 mod connection;
 pub(crate) mod deadlines;
 mod memory_budget;
-pub(crate) mod read_buffer;
 mod peer_stream;
 pub(crate) mod peers;
 mod reachability;

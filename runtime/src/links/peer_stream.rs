@@ -1,6 +1,5 @@
 //! The TCP connection of a link between members. It drives the two lanes of [`iosdb_core::wire::Outbox`].
 
-use super::{pipe::Pipe, read_buffer::ReadBuffer, stream::Lost};
 use bytes::Bytes;
 use iosdb_core::{
     ids::View,
@@ -9,6 +8,7 @@ use iosdb_core::{
     time::Time,
     wire::{ECHO, Encoded, Encoder, FrameError, LinkReader, Outbox, Received},
 };
+use iosdb_net::{pipe::Pipe, read_buffer::ReadBuffer, stream::Lost};
 use mio::net::TcpStream;
 use std::{io::Write, sync::Arc};
 

@@ -18,17 +18,8 @@
 
 use super::{
     Source,
-    acceptor::Acceptor,
-    io_uring::IoBatch,
     peer_stream::{Arrival, PeerStream},
     reachability::Reachability,
-    read_buffer::ReadBuffer,
-    stream::Lost,
-};
-use crate::{
-    log_limiter::LogLimiter,
-    names::{Address, Resolver},
-    slab::{Slab, list_once},
 };
 use bytes::Bytes;
 use iosdb_core::{
@@ -38,6 +29,15 @@ use iosdb_core::{
     options::Options,
     time::{Span, Time},
     wire::{FrameError, Kind},
+};
+use iosdb_net::{
+    acceptor::Acceptor,
+    io_uring::IoBatch,
+    log_limiter::LogLimiter,
+    names::{Address, Resolver},
+    read_buffer::ReadBuffer,
+    slab::{Slab, list_once},
+    stream::Lost,
 };
 use mio::{
     Interest, Registry, Waker,

@@ -4,11 +4,11 @@
 //! repeated after pauses that double up to an hour, and another when the member is reached again. *Reached* means that
 //! the member has sent a Hello: an open port alone may belong to another program.
 
-use crate::log_limiter::LogLimiter;
 use iosdb_core::{
     ids::{NodeId, NodeSet},
     time::{Span, Time},
 };
+use iosdb_net::log_limiter::LogLimiter;
 use std::collections::BTreeMap;
 
 /// How long a member may be away before that is logged.

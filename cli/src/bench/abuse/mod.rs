@@ -25,6 +25,7 @@ use crate::{
 };
 use clap::Args;
 use clients::{AbusiveClients, ClientCounts, LARGE, LARGE_KEY, Observed, Targets};
+use iosdb_client::{ask_status, find_cluster};
 use iosdb_core::{
     service::{
         Access,
@@ -32,10 +33,7 @@ use iosdb_core::{
     },
     time::Span,
 };
-use iosdb_server::{
-    client::{ask_status, find_cluster},
-    server::{ClientLimits, raise_file_limit},
-};
+use iosdb_server::server::{ClientLimits, raise_file_limit};
 use processes::ProcessCluster;
 use serde_json::{Value, json};
 use std::{net::SocketAddr, path::PathBuf};

@@ -9,7 +9,7 @@ use crate::{
     },
     exit::{Exit, Failure},
 };
-use iosdb_server::clock::unix_ns;
+use iosdb_net::clock::unix_ns;
 use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
 use std::path::Path;
 

@@ -2,12 +2,12 @@
 
 use super::super::{measurement::Measurement, schedule::Schedule};
 use crate::exit::{Exit, Failure};
+use iosdb_client::{Completion, Pipeline, PipelineOptions};
 use iosdb_core::{
     client::{Ask, ClientOptions, OperationId, Outcome, WhyUnknown},
     service::store::{Operation, request::encode},
     time::{Span, Time},
 };
-use iosdb_server::client::{Completion, Pipeline, PipelineOptions};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub const PREFIX: &str = "bench/";

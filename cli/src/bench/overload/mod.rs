@@ -19,11 +19,9 @@ use crate::{
 };
 use clap::{Args, ValueEnum};
 use cluster::NarrowCluster;
+use iosdb_client::{Store, StoreError};
 use iosdb_core::{ids::LeaseId, time::Span};
-use iosdb_server::{
-    client::{Store, StoreError},
-    clock::Clock,
-};
+use iosdb_net::clock::Clock;
 use load::Writers;
 use report::{Refreshes, Report, Step};
 use std::{

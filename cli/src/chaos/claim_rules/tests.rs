@@ -1,8 +1,8 @@
 //! Tests in which each rule is broken.
 
 use super::*;
+use iosdb_client::Value;
 use iosdb_core::ids::LeaseId;
-use iosdb_server::client::Value;
 
 fn at(millis: u64) -> Time {
     Time::ZERO + Span::millis(millis)

@@ -1,6 +1,7 @@
 //! One connection to an etcd, and the few calls that an import or an export needs.
 
 use super::stream::{Stream, Tls};
+use iosdb_client::connect;
 use iosdb_core::{
     ids::LeaseId,
     time::{Span, Time},
@@ -15,10 +16,7 @@ use iosdb_gateway::{
         mvccpb::KeyValue,
     },
 };
-use iosdb_server::{
-    client::connect,
-    clock::{Clock, until},
-};
+use iosdb_net::clock::{Clock, until};
 use prost::{Message, bytes::Bytes};
 use std::{
     collections::BTreeSet,

@@ -8,11 +8,11 @@ use super::{
     BadFile, Contents, Loaded, Session, TlsFiles, bad,
     certificate::{Certificate, SERVER_AUTH, date},
 };
-use crate::{
+use iosdb_core::time::Time;
+use iosdb_net::{
     clock::{Clock, unix_ns},
     log_limiter::LogLimiter,
 };
-use iosdb_core::time::Time;
 use rustls::{
     ServerConfig, ServerConnection,
     client::verify_server_name,

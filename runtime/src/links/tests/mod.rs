@@ -7,8 +7,6 @@ use super::{
     Source,
     clients::{ClientLimits, Clients},
     peers::Peers,
-    pipe::{Broken, Pipe},
-    read_buffer::ReadBuffer,
 };
 use bytes::Bytes;
 use iosdb_core::{
@@ -18,6 +16,10 @@ use iosdb_core::{
     options::Options,
     time::{Span, Time},
     wire::{Encoder, FrameReader, Framed, Piece, SmallPayloads, checksum},
+};
+use iosdb_net::{
+    pipe::{Broken, Pipe},
+    read_buffer::ReadBuffer,
 };
 use mio::{Events, Interest, Poll, Waker, net::TcpListener};
 use std::{

@@ -5,7 +5,7 @@ const SLOT_BITS: u32 = 24;
 
 /// Values by key, with constant-time access.
 #[derive(Debug)]
-pub(crate) struct Slab<T> {
+pub struct Slab<T> {
     slots: Vec<Slot<T>>,
     free: Vec<u32>,
     taken: usize,
@@ -26,7 +26,7 @@ impl<T> Default for Slab<T> {
 
 impl<T> Slab<T> {
     /// The key that the next inserted value will get.
-    pub(crate) fn next_key(&self) -> u64 {
+    pub fn next_key(&self) -> u64 {
         match self.free.last() {
             Some(slot) => self.slots[*slot as usize].key + (1 << SLOT_BITS),
             None => self.slots.len() as u64,
@@ -34,7 +34,7 @@ impl<T> Slab<T> {
     }
 
     /// Inserts a value and returns its key.
-    pub(crate) fn insert(&mut self, value: T) -> u64 {
+    pub fn insert(&mut self, value: T) -> u64 {
         let key = self.next_key();
         match self.free.pop() {
             Some(slot) => self.slots[slot as usize] = Slot { key, value: Some(value) },
@@ -47,30 +47,30 @@ impl<T> Slab<T> {
         key
     }
 
-    pub(crate) fn remove(&mut self, key: u64) -> Option<T> {
+    pub fn remove(&mut self, key: u64) -> Option<T> {
         let value = self.slot(key)?.value.take()?;
         self.free.push(slot_of(key) as u32);
         self.taken -= 1;
         Some(value)
     }
 
-    pub(crate) fn get(&self, key: u64) -> Option<&T> {
+    pub fn get(&self, key: u64) -> Option<&T> {
         self.slots.get(slot_of(key)).filter(|slot| slot.key == key)?.value.as_ref()
     }
 
-    pub(crate) fn get_mut(&mut self, key: u64) -> Option<&mut T> {
+    pub fn get_mut(&mut self, key: u64) -> Option<&mut T> {
         self.slot(key)?.value.as_mut()
     }
 
-    pub(crate) fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         self.taken
     }
 
-    pub(crate) fn values(&self) -> impl Iterator<Item = &T> {
+    pub fn values(&self) -> impl Iterator<Item = &T> {
         self.slots.iter().filter_map(|slot| slot.value.as_ref())
     }
 
-    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (u64, &mut T)> {
+    pub fn iter_mut(&mut self) -> impl Iterator<Item = (u64, &mut T)> {
         self.slots.iter_mut().filter_map(|slot| Some((slot.key, slot.value.as_mut()?)))
     }
 
@@ -81,7 +81,7 @@ impl<T> Slab<T> {
 
 /// Appends `key` to a work list, unless it is listed already. `is_listed` is the flag that the key's owner keeps for
 /// that list.
-pub(crate) fn list_once(list: &mut Vec<u64>, is_listed: &mut bool, key: u64) {
+pub fn list_once(list: &mut Vec<u64>, is_listed: &mut bool, key: u64) {
     if !std::mem::replace(is_listed, true) {
         list.push(key);
     }

@@ -3,11 +3,11 @@
 //! ```sh
 //! ios dev -n 3                                                    # in another terminal
 //! ios put sold/apples 3
-//! cargo run -p iosdb-server --example report -- 127.0.0.1:8080
+//! cargo run -p iosdb-client --example report -- 127.0.0.1:8080
 //! ```
 
+use iosdb_client::{Operation, Store, StoreError, Transaction};
 use iosdb_core::time::Span;
-use iosdb_server::client::{Operation, Store, StoreError, Transaction};
 use std::error::Error;
 
 /// Adds up the numbers below `sold/`, and writes the sum.

@@ -3,16 +3,16 @@
 //! [`ask`] accepts an answer of any node. Commands that change something use [`ask_member`], which first checks that
 //! the node belongs to the intended cluster.
 
-use crate::{
-    clock::{Clock, until},
-    names::Address,
-};
 use iosdb_core::{
     client::ClusterChoice,
     ids::ClusterId,
     message::{ClientRequest, ClientResponse, Report, Status},
     time::{Span, Time},
     wire::{Encoder, FrameError, FrameReader, Kind, SmallPayloads},
+};
+use iosdb_net::{
+    clock::{Clock, until},
+    names::Address,
 };
 use std::{
     io::{self, Read, Write},

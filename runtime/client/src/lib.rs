@@ -149,6 +149,3 @@ impl BlockingClient {
         self.watched.extend(self.pipeline.watched());
     }
 }
-
-#[cfg(test)]
-mod tests;

@@ -8,9 +8,9 @@ const SCRATCH: usize = 64 << 10;
 /// One thread reads one connection after the other through `scratch`. Short payloads are copied to `payloads`, long
 /// ones get memory of their own. One buffer for all connections stays in the processor's cache; many would not.
 #[derive(Debug)]
-pub(crate) struct ReadBuffer {
-    pub(crate) scratch: Vec<u8>,
-    pub(crate) payloads: SmallPayloads,
+pub struct ReadBuffer {
+    pub scratch: Vec<u8>,
+    pub payloads: SmallPayloads,
 }
 
 impl Default for ReadBuffer {

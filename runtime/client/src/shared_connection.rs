@@ -1,7 +1,7 @@
 //! One connection of a [`Pipeline`](super::Pipeline), and the lanes that share it.
 
-use crate::links::stream::Stream;
 use iosdb_core::{client::EndpointId, message::ClientResponse, time::Time};
+use iosdb_net::stream::Stream;
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,

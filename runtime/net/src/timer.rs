@@ -12,7 +12,7 @@ use std::{io, time::Duration};
 
 /// A timer that is registered with a poll.
 #[derive(Debug)]
-pub(crate) struct Timer {
+pub struct Timer {
     #[cfg(target_os = "linux")]
     timer: std::os::fd::OwnedFd,
     /// When it will fire; zero if it is not set.

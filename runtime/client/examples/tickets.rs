@@ -2,11 +2,11 @@
 //!
 //! ```sh
 //! ios dev -n 3                                                    # in another terminal
-//! cargo run -p iosdb-server --example tickets -- 127.0.0.1:8080
+//! cargo run -p iosdb-client --example tickets -- 127.0.0.1:8080
 //! ```
 
+use iosdb_client::{Store, StoreError};
 use iosdb_core::time::Span;
-use iosdb_server::client::{Store, StoreError};
 use std::{collections::BTreeSet, error::Error};
 
 /// Draws the next number.

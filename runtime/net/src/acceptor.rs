@@ -13,7 +13,7 @@ const TURN_MAX: usize = 16;
 
 /// A listening socket, and when to accept from it next.
 #[derive(Debug)]
-pub(crate) struct Acceptor {
+pub struct Acceptor {
     listener: TcpListener,
     /// The kind of connections, for log messages.
     kind: &'static str,
@@ -24,27 +24,27 @@ pub(crate) struct Acceptor {
 
 impl Acceptor {
     /// Accepts connections from `listener`. `kind` names their kind in log messages.
-    pub(crate) fn new(listener: TcpListener, kind: &'static str) -> Self {
+    pub fn new(listener: TcpListener, kind: &'static str) -> Self {
         Self { listener, kind, at: Some(Time::ZERO), failures: LogLimiter::default() }
     }
 
     /// The socket, to register it with a poll.
-    pub(crate) fn listener(&mut self) -> &mut TcpListener {
+    pub fn listener(&mut self) -> &mut TcpListener {
         &mut self.listener
     }
 
     /// Takes note that the poll reported waiting connections. A pause that has begun continues.
-    pub(crate) fn ready(&mut self) {
+    pub fn ready(&mut self) {
         self.at = self.at.or(Some(Time::ZERO));
     }
 
     /// When [`Acceptor::accept`] is due even without an event.
-    pub(crate) fn deadline(&self) -> Option<Time> {
+    pub fn deadline(&self) -> Option<Time> {
         self.at
     }
 
     /// Accepts at most [`TURN_MAX`] waiting connections.
-    pub(crate) fn accept(&mut self, now: Time) -> Vec<(TcpStream, SocketAddr)> {
+    pub fn accept(&mut self, now: Time) -> Vec<(TcpStream, SocketAddr)> {
         let mut accepted = Vec::new();
         while accepted.len() < TURN_MAX && self.at.is_some_and(|at| at <= now) {
             match self.listener.accept() {

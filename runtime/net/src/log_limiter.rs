@@ -14,7 +14,7 @@ const QUIET: Span = Span::secs(600);
 
 /// The limit for one kind of event.
 #[derive(Debug, Default)]
-pub(crate) struct LogLimiter {
+pub struct LogLimiter {
     /// How many events are logged before the first pause.
     free: u32,
     logged: u32,
@@ -27,13 +27,13 @@ pub(crate) struct LogLimiter {
 impl LogLimiter {
     /// A limit that logs the first `free` events without pauses. This is for events that differ from each other, such
     /// as the steps of an election.
-    pub(crate) fn after(free: u32) -> Self {
+    pub fn after(free: u32) -> Self {
         Self { free, ..Self::default() }
     }
 
     /// Records an event. Returns `Some(suppressed)` if it should be logged now, with the number of events suppressed
     /// since the last logged one.
-    pub(crate) fn record(&mut self, now: Time) -> Option<u64> {
+    pub fn record(&mut self, now: Time) -> Option<u64> {
         if now.since(self.last_at) >= QUIET {
             (self.logged, self.next_at) = (0, Time::ZERO);
         }
@@ -50,8 +50,7 @@ impl LogLimiter {
     }
 
     /// Events suppressed since the last logged one.
-    #[cfg(test)]
-    pub(crate) fn suppressed(&self) -> u64 {
+    pub fn suppressed(&self) -> u64 {
         self.suppressed
     }
 }

@@ -3,7 +3,6 @@
 //! The recipes of the core run on the client's thread. What they report is kept for the threads of the application.
 
 use super::{PipelinedClient, RunningRecipe, Store, StoreError};
-use crate::clock::{Clock, until};
 use bytes::Bytes;
 use iosdb_core::{
     client::{
@@ -15,6 +14,7 @@ use iosdb_core::{
     service::store::Compare,
     time::{Span, Time},
 };
+use iosdb_net::clock::{Clock, until};
 use std::{
     io,
     ops::Deref,

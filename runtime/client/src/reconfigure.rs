@@ -2,7 +2,6 @@
 //! until it is in force. If the leader is to be removed, it hands over first.
 
 use super::one_shot::{AskError, ask_member, find_cluster};
-use crate::clock::Clock;
 use iosdb_core::{
     configuration::Change,
     ids::{ClusterId, NodeId},
@@ -11,6 +10,7 @@ use iosdb_core::{
     message::{ClientRequest, ClientResponse},
     time::{Span, Time},
 };
+use iosdb_net::clock::Clock;
 use std::{collections::VecDeque, fmt, io, time::Duration};
 
 /// The pause before a member is asked again.

@@ -1,6 +1,7 @@
 //! Tests of two client sessions on one connection to a scripted node that answers only one of them.
 
 use bytes::Bytes;
+use iosdb_client::{Pipeline, PipelineOptions};
 use iosdb_core::{
     client::{ClientOptions, Outcome},
     ids::{ClusterId, Index, NodeId, Revision, SessionId},
@@ -9,7 +10,6 @@ use iosdb_core::{
     time::Span,
     wire::{Encoder, FrameReader, SmallPayloads},
 };
-use iosdb_server::client::{Pipeline, PipelineOptions};
 use std::{
     collections::{BTreeMap, BTreeSet},
     io::{Read, Write},

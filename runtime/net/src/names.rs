@@ -65,7 +65,7 @@ pub fn resolve(text: &str) -> io::Result<SocketAddr> {
 
 /// Asynchronous name resolution for an event loop. `K` identifies a requester.
 #[derive(Debug)]
-pub(crate) struct Resolver<K> {
+pub struct Resolver<K> {
     waker: Arc<Waker>,
     sender: Sender<Finished>,
     found: Receiver<Finished>,
@@ -77,13 +77,13 @@ type Finished = (String, io::Result<Vec<SocketAddr>>);
 
 impl<K: PartialEq> Resolver<K> {
     /// Every finished lookup wakes the loop through `waker`.
-    pub(crate) fn new(waker: Arc<Waker>) -> Self {
+    pub fn new(waker: Arc<Waker>) -> Self {
         let (sender, found) = channel();
         Self { waker, sender, found, waiting: BTreeMap::new() }
     }
 
     /// Starts to resolve `name` for a requester.
-    pub(crate) fn ask(&mut self, requester: K, name: &str) {
+    pub fn ask(&mut self, requester: K, name: &str) {
         match self.waiting.entry(name.to_owned()) {
             Entry::Occupied(waiting) => return waiting.into_mut().push(requester),
             Entry::Vacant(nobody) => nobody.insert(vec![requester]),
@@ -95,12 +95,12 @@ impl<K: PartialEq> Resolver<K> {
     }
 
     /// Cancels all requests of a requester.
-    pub(crate) fn forget(&mut self, requester: &K) {
+    pub fn forget(&mut self, requester: &K) {
         self.waiting.values_mut().for_each(|waiting| waiting.retain(|waits| waits != requester));
     }
 
     /// The next finished lookup: the name, its requesters, and one or more addresses or the error.
-    pub(crate) fn found(&mut self) -> Option<(String, Vec<K>, io::Result<Vec<SocketAddr>>)> {
+    pub fn found(&mut self) -> Option<(String, Vec<K>, io::Result<Vec<SocketAddr>>)> {
         if self.waiting.is_empty() {
             return None;
         }

@@ -1,7 +1,6 @@
 //! Copies the snapshot of one member, block by block, for a backup.
 
 use super::one_shot::Connection;
-use crate::names::Address;
 use bytes::Bytes;
 use iosdb_core::{
     ids::{ClusterId, Index},
@@ -9,7 +8,7 @@ use iosdb_core::{
     message::{ClientRequest, ClientResponse, DurableSnapshot, Refusal},
     time::Span,
 };
-use iosdb_gateway::backup::Progress;
+use iosdb_net::names::Address;
 use std::{io, thread, time::Duration};
 
 /// Pause before a member is asked again that is still taking its snapshot, or is busy.
@@ -36,13 +35,15 @@ impl SnapshotCopy {
         patience: Span,
     ) -> io::Result<SnapshotCopy> {
         let mut connection = Connection::to_member(cluster, &address.into(), patience)?;
-        let mut progress = Progress::default();
+        let mut progress = None;
         loop {
             match connection.ask(&ClientRequest::Snapshot { tag: 0, above })? {
                 ClientResponse::Snapshot { snapshot: Some(snapshot), .. } => {
                     return Ok(Self { connection, patience, snapshot: *snapshot, next: 0, checksum: 0 });
                 }
-                ClientResponse::Snapshot { written, .. } if progress.advance(written) => connection.extend(patience),
+                ClientResponse::Snapshot { written, .. } if progress.replace(written) != Some(written) => {
+                    connection.extend(patience)
+                }
                 ClientResponse::Snapshot { .. } => {}
                 other => return Err(unexpected(&other)),
             }

@@ -1,6 +1,6 @@
 //! A TCP connection that carries frames, decoded into messages.
 
-use super::{
+use crate::{
     io_uring::BatchRead,
     pipe::{Broken, Pipe},
     read_buffer::ReadBuffer,
@@ -13,7 +13,7 @@ use mio::net::TcpStream;
 use std::{fmt, io};
 
 /// How often a client hears that a slow connection still moves bytes, in either direction.
-pub(crate) const PROGRESS_EVERY: Span = Span::millis(200);
+pub const PROGRESS_EVERY: Span = Span::millis(200);
 
 /// A connection and the frame that is being received.
 #[derive(Debug)]

@@ -4,7 +4,6 @@ use super::{
     Pipeline, PipelineOptions, Watched,
     recipes::{Recipes, Tell},
 };
-use crate::{clock::Clock, server::random};
 use bytes::Bytes;
 use iosdb_core::{
     client::{
@@ -14,6 +13,7 @@ use iosdb_core::{
     ids::Revision,
     time::{Span, Time},
 };
+use iosdb_net::{clock::Clock, random};
 use mio::Waker;
 use std::{
     collections::BTreeMap,

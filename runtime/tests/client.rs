@@ -1,9 +1,10 @@
 //! Tests of the client libraries against a server in the same process.
 
-use super::*;
-use crate::{
-    disk::Persistence,
-    server::{self, ClientLimits, Server, ServerConfig, random},
+use bytes::Bytes;
+use iosdb_client::*;
+use iosdb_core::{
+    client::{ClientOptions, OperationId, Outcome},
+    time::Span,
 };
 use iosdb_core::{
     configuration::{Configuration, ConfigurationDraft},
@@ -15,7 +16,15 @@ use iosdb_core::{
         store::{Keys, Operation, Reply, Store, request::encode},
     },
 };
-use std::net::{SocketAddr, TcpListener};
+use iosdb_net::random;
+use iosdb_server::{
+    disk::Persistence,
+    server::{self, ClientLimits, Server, ServerConfig},
+};
+use std::{
+    collections::BTreeMap,
+    net::{SocketAddr, TcpListener},
+};
 
 const TIMEOUT: Span = Span::secs(20);
 

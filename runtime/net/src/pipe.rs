@@ -4,7 +4,7 @@
 //! Events are edge-triggered: `readable` and `writable` stay set after an event until a call would block, or a read
 //! does not fill its buffer.
 
-use super::io_uring::BatchRead;
+use crate::io_uring::BatchRead;
 use bytes::{Bytes, BytesMut};
 use iosdb_core::wire::Encoded;
 use mio::net::TcpStream;

@@ -3,11 +3,11 @@
 //! ```sh
 //! ios dev -n 3                                                    # in another terminal
 //! ios put jobs/1 'sweep the floor'
-//! cargo run -p iosdb-server --example jobs -- ada 127.0.0.1:8080
+//! cargo run -p iosdb-client --example jobs -- ada 127.0.0.1:8080
 //! ```
 
+use iosdb_client::{Compare, Operation, Store, StoreError, Transaction};
 use iosdb_core::{ids::LeaseId, time::Span};
-use iosdb_server::client::{Compare, Operation, Store, StoreError, Transaction};
 use std::error::Error;
 
 /// A job with its description.

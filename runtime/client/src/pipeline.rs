@@ -24,19 +24,6 @@ use super::{
     routes::Routes,
     shared_connection::SharedConnection,
 };
-use crate::{
-    clock::Clock,
-    links::{
-        io_uring::{BATCH_MAX, BATCH_MIN, IoBatch},
-        pipe::Broken,
-        read_buffer::ReadBuffer,
-        stream::{Lost, PROGRESS_EVERY, Stream},
-    },
-    names::{Address, Resolver},
-    server::random,
-    slab::{Slab, list_once},
-    timer::Timer,
-};
 use bytes::Bytes;
 use iosdb_core::{
     client::{
@@ -47,6 +34,17 @@ use iosdb_core::{
     message::ClientResponse,
     time::Time,
     wire::Encoder,
+};
+use iosdb_net::{
+    clock::Clock,
+    io_uring::{BATCH_MAX, BATCH_MIN, IoBatch},
+    names::{Address, Resolver},
+    pipe::Broken,
+    random,
+    read_buffer::ReadBuffer,
+    slab::{Slab, list_once},
+    stream::{Lost, PROGRESS_EVERY, Stream},
+    timer::Timer,
 };
 use mio::{Events, Interest, Poll, Token, Waker, net::TcpStream};
 use std::{collections::BTreeMap, io, net::SocketAddr, sync::Arc, time::Duration, vec};
