@@ -24,15 +24,9 @@ use clap::{
     parser::ValueSource,
 };
 use clap_complete::Shell;
-use iosdb_core::{
-    ids::NodeId,
-    message::ReadMode,
-    service::store::{TTL_MAX, TTL_MIN},
-    spelling::nearest,
-    time::Span,
-    units,
-};
+use iosdb_core::{ids::NodeId, message::ReadMode, spelling::nearest, time::Span, units};
 use iosdb_server::disk::Persistence;
+use iosdb_store::{TTL_MAX, TTL_MIN};
 use std::{ffi::OsString, path::PathBuf};
 
 const EXAMPLES: &str = "\

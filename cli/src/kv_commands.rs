@@ -21,17 +21,15 @@ use arguments::{Delete, Etcd, KvCommand, List};
 use bytes::Bytes;
 use iosdb_core::{
     ids::{LeaseId, Revision},
-    service::{
-        Access,
-        store::{
-            self, Attach, BadRequest, Brief, Keys, Limits, Marks, Operation, Outcome, Pair, Part, Put, Range, Reply,
-            Transaction,
-            request::{check, encode},
-        },
-    },
+    service::Access,
     time::Span,
 };
 use iosdb_gateway::export::insert_bytes;
+use iosdb_store as store;
+use iosdb_store::{
+    Attach, BadRequest, Brief, Keys, Limits, Marks, Operation, Outcome, Pair, Part, Put, Range, Reply, Transaction,
+    request::{check, encode},
+};
 use serde_json::{Map, Value, json};
 use std::{
     ffi::OsString,

@@ -25,10 +25,10 @@ use iosdb_core::{
     journal,
     message::{ClientRequest, ClientResponse, PeerMessage},
     options::Seal,
-    service::store::{Keys, Operation, Watch, request},
     time::Span,
     wire::{Encoder, Framed, decode_frame},
 };
+use iosdb_store::{Keys, Operation, Watch, request};
 use std::{mem, sync::OnceLock};
 
 const MEMBERS: u8 = 3;

@@ -7,10 +7,7 @@ use iosdb_core::{
     client::{Ask, Outcome, WhyNotDone},
     ids::{ClusterId, Incarnation, Index, NodeId, Revision, View},
     message::Status,
-    service::{
-        Access, Applied, Service,
-        store::{Limits as StoreLimits, Store},
-    },
+    service::{Access, Applied, Service},
     time::Time,
 };
 use iosdb_gateway::{
@@ -20,6 +17,7 @@ use iosdb_gateway::{
         request_op::Request, watch_request::RequestUnion,
     },
 };
+use iosdb_store::{Limits as StoreLimits, Store};
 use prost::Message;
 
 const CONNECTION: u64 = 1;

@@ -13,9 +13,9 @@ use iosdb_core::{
     journal::{self, Journal, JournalError, Record, Recovered},
     message::ClientRequest,
     options::Seal,
-    service::store::{Operation, request},
     time::{Span, Time},
 };
+use iosdb_store::{Operation, request};
 
 /// Tests a directory as given, and again with all checksums repaired. A node must open it or give a reason. The
 /// recovered entries must be in order and the same when it is opened again, and later records must be recovered too.

@@ -8,10 +8,10 @@ use iosdb_core::{
     interface::{DiskAction, DiskResult, Fault, Input, Output},
     message::{ClientResponse, PeerMessage},
     options::{JournalOptions, Options, Seal},
-    service::store::Store,
     time::Time,
     wire::{Encoder, Framed, decode_frame},
 };
+use iosdb_store::Store;
 use std::{collections::VecDeque, fmt::Debug, mem};
 
 /// The configuration of a member. Segments are small, so that a few dozen records fill one, and snapshots are frequent.

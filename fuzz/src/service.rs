@@ -3,12 +3,10 @@
 use bytes::Bytes;
 use iosdb_core::{
     ids::{Index, Revision},
-    service::{
-        Access, Applied, Objection, Service,
-        store::{Keys, Operation, Range, Reply, Store, Transaction, request, text},
-    },
+    service::{Access, Applied, Objection, Service},
     time::Time,
 };
+use iosdb_store::{Keys, Operation, Range, Reply, Store, Transaction, request, text};
 use std::str::from_utf8;
 
 /// Tests the same bytes as a request, as a command line and as a reply.

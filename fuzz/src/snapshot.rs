@@ -10,10 +10,10 @@ use iosdb_core::{
     service::{
         Machine,
         snapshot::{BadSnapshot, Restorer, Snapshotter},
-        store::{Operation, Store, request},
     },
     time::Time,
 };
+use iosdb_store::{Operation, Store, request};
 
 /// Length of an input's header: the index and the state hash that the snapshot claims to have.
 const HEAD: usize = 16;

@@ -4,23 +4,19 @@ use bytes::Bytes;
 use iosdb_client::*;
 use iosdb_core::{
     client::{ClientOptions, OperationId, Outcome},
-    time::Span,
-};
-use iosdb_core::{
     configuration::{Configuration, ConfigurationDraft},
     ids::NodeId,
     membership::Addresses,
     options::Options,
-    service::{
-        Access,
-        store::{Keys, Operation, Reply, Store, request::encode},
-    },
+    service::Access,
+    time::Span,
 };
 use iosdb_net::random;
 use iosdb_server::{
     disk::Persistence,
     server::{self, ClientLimits, Server, ServerConfig},
 };
+use iosdb_store::{Keys, Operation, Reply, Store, request::encode};
 use std::{
     collections::BTreeMap,
     net::{SocketAddr, TcpListener},
@@ -91,7 +87,7 @@ fn count() -> Bytes {
 fn counted(outcome: Outcome) -> (u64, u64) {
     let Outcome::Done { revision, reply } = outcome else { panic!("{outcome:?}") };
     let Reply::Outcomes(outcomes) = Reply::decode(&reply).unwrap() else { panic!("{reply:?}") };
-    let [iosdb_core::service::store::Outcome::Found(found)] = &outcomes[..] else { panic!("{outcomes:?}") };
+    let [iosdb_store::Outcome::Found(found)] = &outcomes[..] else { panic!("{outcomes:?}") };
     // An empty store is at revision 1.
     (found.count, revision.0 - 1)
 }

@@ -26,14 +26,12 @@ use iosdb_core::{
     configuration::{Configuration, ConfigurationDraft},
     ids::{ClusterId, Revision},
     message::Status,
-    service::{
-        Access,
-        store::{Transaction, codec::encode_list},
-    },
+    service::Access,
     time::Span,
 };
 use iosdb_gateway::backup::{Encoder, Head, utc};
 use iosdb_net::clock::{Clock, unix_ns};
+use iosdb_store::{Transaction, codec::encode_list};
 use serde_json::json;
 use std::{cmp::Reverse, io, path::Path, thread, time::Duration};
 use target::{Target, Writer, remove_abandoned};

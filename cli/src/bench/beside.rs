@@ -7,9 +7,9 @@ use iosdb_client::{Completion, Pipeline, PipelineOptions, Watched};
 use iosdb_core::{
     client::{Ask, ClientOptions, OperationId, Outcome},
     ids::{LeaseId, Revision},
-    service::store::{Attach, Event, Keys, List, Operation, Put, Watch, codec::encode_list, request::encode},
     time::{Span, Time},
 };
+use iosdb_store::{Attach, Event, Keys, List, Operation, Put, Watch, codec::encode_list, request::encode};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{

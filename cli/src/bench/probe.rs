@@ -13,13 +13,11 @@ use bytes::Bytes;
 use hdrhistogram::Histogram;
 use iosdb_core::{
     interface::{DiskAction, FileId},
-    service::{
-        Access,
-        store::{Operation, request::encode},
-    },
+    service::Access,
 };
 use iosdb_net::clock::Clock;
 use iosdb_server::disk::{Files, Persistence};
+use iosdb_store::{Operation, request::encode};
 use std::path::Path;
 
 /// Synced writes go round in a file with this many slots. Like the segments of the journal, it is first filled with

@@ -20,10 +20,8 @@ use crate::{
     exit::{Exit, Failure},
 };
 use bytes::Bytes;
-use iosdb_core::{
-    service::store::{Operation, request::encode},
-    time::Span,
-};
+use iosdb_core::time::Span;
+use iosdb_store::{Operation, request::encode};
 use std::path::Path;
 
 /// The kind, size and number of requests.
@@ -194,7 +192,7 @@ impl RequestGenerator {
 mod tests {
     use super::*;
     use expect_test::{Expect, expect};
-    use iosdb_core::service::store::{List, Put, Range};
+    use iosdb_store::{List, Put, Range};
 
     fn check(text: &str, expected: Expect) {
         let text = match Workload::parse("workload.conf", text) {

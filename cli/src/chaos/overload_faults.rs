@@ -8,10 +8,8 @@ use super::{
 };
 use crate::output::format_span;
 use iosdb_client::BlockingClient;
-use iosdb_core::{
-    client::{Ask, ClientOptions, Outcome},
-    service::store::{Operation, request::encode},
-};
+use iosdb_core::client::{Ask, ClientOptions, Outcome};
+use iosdb_store::{Operation, request::encode};
 use rand::Rng;
 use std::ops::RangeInclusive;
 

@@ -2,7 +2,8 @@
 
 use crate::arguments::{span_or_zero, ttl};
 use clap::{Args, Subcommand, value_parser};
-use iosdb_core::{client::recipes::PERMITS_MAX, time::Span};
+use iosdb_core::time::Span;
+use iosdb_store::recipes::PERMITS_MAX;
 use std::ffi::OsString;
 
 #[derive(Subcommand, Clone, Debug)]

@@ -5,8 +5,8 @@ use crate::{
     exit::{Exit, Failure},
     output::{columns, data, field, line, notice},
 };
-use iosdb_core::client::recipes::Leader;
 use iosdb_gateway::export::insert_bytes;
+use iosdb_store::recipes::Leader;
 use serde_json::{Map, Value};
 
 /// Prints who leads the election `name`, and returns the exit code.

@@ -9,11 +9,9 @@ use crate::{
     signals,
 };
 use iosdb_client::PipelinedClient;
-use iosdb_core::{
-    client::recipes::{Claim, ClaimOptions, End, Holding, Report, Target},
-    time::{Span, Time},
-};
+use iosdb_core::time::{Span, Time};
 use iosdb_net::clock::{Clock, until};
+use iosdb_store::recipes::{Claim, ClaimOptions, End, Holding, Report, Target};
 use signal_hook::consts::SIGWINCH;
 use std::{
     ffi::{OsStr, OsString},

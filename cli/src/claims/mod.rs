@@ -17,12 +17,10 @@ use crate::{
 };
 use arguments::{ClaimCommand, Run};
 use iosdb_client::{PipelineOptions, PipelinedClient};
-use iosdb_core::{
-    client::recipes::{End, Observer, Report, Target},
-    time::Span,
-};
+use iosdb_core::time::Span;
 use iosdb_gateway::backup::utc;
 use iosdb_net::clock::{Clock, unix_ns, until};
+use iosdb_store::recipes::{End, Observer, Report, Target};
 use requests::Requests;
 use std::{
     ffi::OsStr,

@@ -9,7 +9,8 @@ use crate::{
     output::notice,
     shell_commands::quoted,
 };
-use iosdb_core::{ids::LeaseId, service::store::Operation, time::Span};
+use iosdb_core::{ids::LeaseId, time::Span};
+use iosdb_store::Operation;
 
 /// The records are not below `NAME/`, where they would block the lock.
 const PREFIX: &[u8] = b".ios/once-per/";

@@ -13,12 +13,9 @@ use crate::{
     signals,
 };
 use iosdb_client::PipelinedClient;
-use iosdb_core::{
-    ids::LeaseId,
-    service::store::{Compare, Keys, Operation, Outcome, Relation, Target, Transaction},
-    time::Span,
-};
+use iosdb_core::{ids::LeaseId, time::Span};
 use iosdb_net::clock::{Clock, until};
+use iosdb_store::{Compare, Keys, Operation, Outcome, Relation, Target, Transaction};
 use std::{
     os::unix::ffi::OsStrExt,
     sync::mpsc::{Receiver, RecvTimeoutError, Sender, TryRecvError, channel},

@@ -9,9 +9,9 @@ use iosdb_core::{
     client::{self, Ask},
     ids::LeaseId,
     message::ReadMode,
-    service::store::{List, Operation, Outcome, Problem, Reply, codec::encode_list},
     time::Span,
 };
+use iosdb_store::{List, Operation, Outcome, Problem, Reply, codec::encode_list};
 
 #[derive(Clone, Copy)]
 pub struct Requests<'a> {

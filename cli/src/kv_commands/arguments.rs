@@ -6,7 +6,8 @@ use crate::{
     exit::{Exit, Failure},
 };
 use clap::{Args, Subcommand};
-use iosdb_core::{ids::LeaseId, service::store::Attach, time::Span};
+use iosdb_core::{ids::LeaseId, time::Span};
+use iosdb_store::Attach;
 use std::{ffi::OsString, os::unix::ffi::OsStrExt, path::PathBuf};
 
 #[derive(Subcommand, Clone, Debug)]

@@ -18,19 +18,17 @@ use bytes::Bytes;
 use iosdb_client::find_cluster;
 use iosdb_core::{
     ids::{LeaseId, Revision},
-    service::{
-        Access,
-        store::{
-            Keys, Limits, List, Operation, Outcome, Pair, Part, Problem, Reply,
-            codec::{Item, encode_list},
-            request::encode,
-        },
-    },
+    service::Access,
     time::Span,
 };
 use iosdb_gateway::{
     backup,
     export::{self, FORMAT},
+};
+use iosdb_store::{
+    Keys, Limits, List, Operation, Outcome, Pair, Part, Problem, Reply,
+    codec::{Item, encode_list},
+    request::encode,
 };
 use serde::Deserialize;
 use serde_json::json;

@@ -27,19 +27,17 @@ use crate::{
 use bytes::Bytes;
 use iosdb_core::{
     ids::{LeaseId, Revision},
-    service::{
-        Access,
-        store::{
-            Keys, Limits, List, Operation, Outcome, Problem, Range, Reply,
-            codec::{Item, encode_list},
-            request::{OPERATIONS_MAX, encode},
-        },
-    },
+    service::Access,
     time::{Span, Time},
 };
 use iosdb_gateway::{
     client::CallError,
     messages::mvccpb::{Event, KeyValue, event::EventType},
+};
+use iosdb_store::{
+    Keys, Limits, List, Operation, Outcome, Problem, Range, Reply,
+    codec::{Item, encode_list},
+    request::{OPERATIONS_MAX, encode},
 };
 use serde_json::json;
 use signal_hook::{

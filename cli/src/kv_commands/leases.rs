@@ -10,15 +10,15 @@ use crate::{
 };
 use iosdb_core::{
     ids::LeaseId,
-    service::store::{
-        List, Operation, Outcome, Problem, Reply,
-        codec::Item,
-        request::{check, encode},
-        text::format_reply,
-    },
     time::{Span, Time},
 };
 use iosdb_net::clock::{Clock, until};
+use iosdb_store::{
+    List, Operation, Outcome, Problem, Reply,
+    codec::Item,
+    request::{check, encode},
+    text::format_reply,
+};
 use serde_json::Value;
 
 /// The pause after a failed refresh. Most failures come when `--timeout` has passed, and the lease may soon end.

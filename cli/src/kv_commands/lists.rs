@@ -10,13 +10,8 @@ use crate::{
     output::{aligned, data, field, line, notice},
 };
 use bytes::Bytes;
-use iosdb_core::{
-    ids::Revision,
-    service::{
-        Access,
-        store::{Found, Keys, Operation, Outcome, Pair, Part, Range, paging::rest, request::encode},
-    },
-};
+use iosdb_core::{ids::Revision, service::Access};
+use iosdb_store::{Found, Keys, Operation, Outcome, Pair, Part, Range, paging::rest, request::encode};
 use serde_json::{Map, Value};
 
 /// Maximum number of keys in one delete request. The help of `ios delete` names this number.

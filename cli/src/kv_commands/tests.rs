@@ -6,9 +6,10 @@ use bytes::Bytes;
 use expect_test::{Expect, expect};
 use iosdb_core::{
     ids::Index,
-    service::{Applied, BRIEF_MAX, Service, store::Store},
+    service::{Applied, BRIEF_MAX, Service},
     time::Time,
 };
+use iosdb_store::Store;
 use lists::Listing;
 
 /// A store that holds `a` = `1` and a key that is not text, and what it replies to one more request.

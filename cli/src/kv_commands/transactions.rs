@@ -7,10 +7,8 @@ use crate::{
     exit::{Exit, Failure},
     output::{columns, data, line},
 };
-use iosdb_core::service::{
-    Access,
-    store::{List, Outcome, Pair, paging, text},
-};
+use iosdb_core::service::Access;
+use iosdb_store::{List, Outcome, Pair, paging, text};
 use serde_json::{Map, Value, json};
 
 pub fn run(connection: &mut Connection, global: &Global, typed: &str) -> Result<Exit, Failure> {

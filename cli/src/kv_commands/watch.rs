@@ -10,16 +10,8 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_client::Watched;
-use iosdb_core::{
-    client::WatchEnd,
-    ids::Revision,
-    message::Refusal,
-    service::{
-        Access,
-        store::{Event, Keys, List, Operation, Pair, Watch, request::encode},
-    },
-    time::Span,
-};
+use iosdb_core::{client::WatchEnd, ids::Revision, message::Refusal, service::Access, time::Span};
+use iosdb_store::{Event, Keys, List, Operation, Pair, Watch, request::encode};
 use serde_json::{Map, Value};
 use std::{ffi::OsStr, os::unix::ffi::OsStrExt};
 

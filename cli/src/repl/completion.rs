@@ -2,10 +2,8 @@
 
 use crate::{arguments::Arguments, connection::Connection, output::is_unprintable};
 use clap::{Command, CommandFactory};
-use iosdb_core::service::{
-    Access, Application,
-    store::{Keys, Operation, Outcome, Part, Range, Reply, request::encode},
-};
+use iosdb_core::service::{Access, Application};
+use iosdb_store::{Keys, Operation, Outcome, Part, Range, Reply, request::encode};
 use rustyline::{
     Context, Helper,
     completion::Completer,
@@ -189,7 +187,7 @@ impl Completer for LineHelper {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use iosdb_core::service::store::text::words;
+    use iosdb_store::text::words;
 
     #[test]
     fn a_completed_key_is_read_back_as_that_key() {

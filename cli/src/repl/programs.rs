@@ -11,13 +11,8 @@ use crate::{
     signals,
 };
 use clap::{CommandFactory, error::ErrorKind};
-use iosdb_core::{
-    service::{
-        application::Invalid,
-        store::text::{self, VERBS},
-    },
-    spelling::nearest,
-};
+use iosdb_core::{service::application::Invalid, spelling::nearest};
+use iosdb_store::text::{self, VERBS};
 use rustix::process::Signal;
 use signal_hook::consts::SIGINT;
 use std::{

@@ -5,12 +5,10 @@ use crate::fixture::{Cluster, IOS, assert_success, clean, eventually};
 use iosdb_client::BlockingClient;
 use iosdb_core::{
     client::{ClientOptions, Outcome},
-    service::{
-        Access,
-        store::{Operation, request::encode},
-    },
+    service::Access,
     time::Span,
 };
+use iosdb_store::{Operation, request::encode};
 use std::process::{Command, Output};
 
 /// The ids of a follower and of the leader.

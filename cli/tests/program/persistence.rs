@@ -4,13 +4,11 @@ use crate::fixture::{Cluster, eventually};
 use iosdb_client::BlockingClient;
 use iosdb_core::{
     client::{ClientOptions, Outcome},
-    service::{
-        Access,
-        store::{Operation, request::encode},
-    },
+    service::Access,
     time::Span,
 };
 use iosdb_server::disk::Persistence;
+use iosdb_store::{Operation, request::encode};
 use std::fs;
 
 /// Writes between two kills: far more than a segment holds.

@@ -7,7 +7,8 @@ mod tickets;
 
 use crate::fixture::{Cluster, eventually};
 use iosdb_client::{Changes, Compare, Operation, Store, StoreError, Transaction};
-use iosdb_core::{client::WhyNotDone, ids::Revision, service::store::Problem, time::Span};
+use iosdb_core::{client::WhyNotDone, ids::Revision, time::Span};
+use iosdb_store::Problem;
 
 const TIMEOUT: Span = Span::secs(15);
 

@@ -4,12 +4,10 @@ use crate::fixture::{Cluster, IOS, assert_success, clean, eventually};
 use iosdb_client::BlockingClient;
 use iosdb_core::{
     client::{ClientOptions, Outcome},
-    service::{
-        Access,
-        store::{Operation, Outcome as Answer, Reply, request::encode},
-    },
+    service::Access,
     time::Span,
 };
+use iosdb_store::{Operation, Outcome as Answer, Reply, request::encode};
 use rustix::process::Signal;
 use std::{
     process::{Command, Output, Stdio},

@@ -5,8 +5,8 @@ use bytes::Bytes;
 use iosdb_core::{
     client::{WatchEnd, WhyNotDone},
     ids::Revision,
-    service::store::{Event, List},
 };
+use iosdb_store::{Event, List};
 use std::{collections::VecDeque, io};
 
 /// One change of a key.

@@ -5,16 +5,16 @@
 use super::{PipelinedClient, RunningRecipe, Store, StoreError};
 use bytes::Bytes;
 use iosdb_core::{
-    client::{
-        WhyNotDone,
-        recipes::{Claim, ClaimOptions, End, Fence, Holding, Leader, Observer, RecipeInput, Report, Target},
-    },
+    client::WhyNotDone,
     ids::{LeaseId, Revision},
     message::Refusal,
-    service::store::Compare,
     time::{Span, Time},
 };
 use iosdb_net::clock::{Clock, until};
+use iosdb_store::{
+    Compare,
+    recipes::{Claim, ClaimOptions, End, Fence, Holding, Leader, Observer, RecipeInput, Report, Target},
+};
 use std::{
     io,
     ops::Deref,
@@ -356,7 +356,7 @@ impl Monitor {
         waited.unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn run<R: iosdb_core::client::recipes::Recipe + Send + 'static>(
+    fn run<R: iosdb_store::recipes::Recipe + Send + 'static>(
         self: &Arc<Self>,
         client: &PipelinedClient,
         make: impl FnOnce(Time, u64) -> R,

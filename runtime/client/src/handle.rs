@@ -6,14 +6,12 @@ use super::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    client::{
-        Ask, OperationId, Outcome, WatchId, WhyNotDone,
-        recipes::{Recipe, RecipeInput, Report},
-    },
+    client::{Ask, OperationId, Outcome, WatchId, WhyNotDone},
     ids::Revision,
     time::{Span, Time},
 };
 use iosdb_net::{clock::Clock, random};
+use iosdb_store::recipes::{Recipe, RecipeInput, Report};
 use mio::Waker;
 use std::{
     collections::BTreeMap,

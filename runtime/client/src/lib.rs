@@ -28,10 +28,8 @@ mod snapshot_copy;
 pub use changes::{Change, Changes};
 pub use claims::{Election, Hold, Leaders, Leadership, Lease, Lock, LockGuard};
 pub use handle::{Pending, PendingWatch, PipelinedClient, RunningRecipe};
-pub use iosdb_core::{
-    client::recipes::{Fence, Leader},
-    service::store::{Compare, Operation, Transaction},
-};
+pub use iosdb_store::recipes::{Fence, Leader};
+pub use iosdb_store::{Compare, Operation, Transaction};
 pub use one_shot::{AskError, WRONG_PORT, ask, ask_member, ask_report, ask_status, connect, find_cluster};
 pub use pipeline::{Completion, Pipeline, PipelineOptions, Watched};
 pub use reconfigure::{ChangeError, Changed, Operator};

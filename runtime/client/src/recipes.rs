@@ -2,12 +2,10 @@
 
 use super::{Pipeline, Watched};
 use iosdb_core::{
-    client::{
-        OperationId, Outcome, WatchId,
-        recipes::{End, Recipe, RecipeInput, RecipeOutput, Report},
-    },
+    client::{OperationId, Outcome, WatchId},
     time::Time,
 };
+use iosdb_store::recipes::{End, Recipe, RecipeInput, RecipeOutput, Report};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Gets the reports of a recipe. The last one is [`Report::Ended`].

@@ -4,22 +4,18 @@
 use super::{Changes, Election, Lease, Lock, PipelineOptions, PipelinedClient};
 use bytes::Bytes;
 use iosdb_core::{
-    client::{
-        Outcome, WhyNotDone, WhyUnknown,
-        recipes::{Leader, Target},
-    },
+    client::{Outcome, WhyNotDone, WhyUnknown},
     ids::{LeaseId, Revision},
-    service::{
-        Access,
-        store::{
-            BadRequest, Brief, By, Found, Keys, List, Marks, Operation, Order, Outcome as Answer, Pair, Part, Problem,
-            Range, Reply, Transaction, Watch,
-            codec::encode_list,
-            paging::{is_cut, rest},
-            request::{check, encode},
-        },
-    },
+    service::Access,
     time::Span,
+};
+use iosdb_store::{
+    BadRequest, Brief, By, Found, Keys, List, Marks, Operation, Order, Outcome as Answer, Pair, Part, Problem, Range,
+    Reply, Transaction, Watch,
+    codec::encode_list,
+    paging::{is_cut, rest},
+    recipes::{Leader, Target},
+    request::{check, encode},
 };
 use std::{fmt, io};
 

@@ -18,9 +18,9 @@ use iosdb_core::{
     ids::{NodeId, Revision},
     membership::Edit,
     message::{ClientRequest, ClientResponse, ReadMode, Refusal, RequestKey, Status, Storage, Usage},
-    service::store::{Transaction, codec::encode_list},
     time::{Span, Time},
 };
+use iosdb_store::{Transaction, codec::encode_list};
 use prost::Message;
 use std::{
     cell::{Cell, RefCell},

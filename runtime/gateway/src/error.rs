@@ -6,8 +6,8 @@ use http::StatusCode;
 use iosdb_core::{
     client::{WhyNotDone, WhyUnknown},
     message::{AlarmKind, Refusal},
-    service::store::Problem,
 };
+use iosdb_store::Problem;
 use std::borrow::Cow;
 
 /// The codes of gRPC that are used here.

@@ -11,9 +11,9 @@
 
 use iosdb_core::{
     ids::{ClusterId, LeaseId, Revision},
-    service::store::Pair,
     time::Span,
 };
+use iosdb_store::Pair;
 use serde_json::{Map, Value, json};
 
 /// The name of this format, in the first line.

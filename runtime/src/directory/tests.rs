@@ -9,8 +9,9 @@ use iosdb_core::{
     interface::DiskAction,
     journal::{self, Journal},
     options::JournalOptions,
-    service::{Machine, store::Store},
+    service::Machine,
 };
+use iosdb_store::Store;
 use std::collections::BTreeSet;
 
 const N0: NodeId = NodeId(0);

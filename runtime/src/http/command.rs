@@ -110,7 +110,7 @@ pub(super) fn request(method: &str, path: &str, body: &'static str) -> Request<B
 #[cfg(test)]
 mod tests {
     use super::*;
-    use iosdb_core::service::store::{Operation, request::encode};
+    use iosdb_store::{Operation, request::encode};
 
     fn read(method: &str, path: &str, body: &str) -> Result<(Access, Bytes), u16> {
         let language: Application = "kv-store".parse().unwrap();

@@ -19,12 +19,10 @@ use bytes::Bytes;
 use http::{HeaderValue, Method, Request};
 use iosdb_core::{
     ids::Revision,
-    service::{
-        Access, Application,
-        store::{Brief, Operation, Outcome, Reply, Transaction, request::encode},
-    },
+    service::{Access, Application},
 };
 use iosdb_gateway::percent_decoded;
+use iosdb_store::{Brief, Operation, Outcome, Reply, Transaction, request::encode};
 
 /// The path before a key's name.
 pub(super) const PREFIX: &str = "/keys/";

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use iosdb_core::{
     message::ClientRequest,
-    service::store::{Operation, request::encode},
     wire::{Encoder, Framed},
 };
+use iosdb_store::{Operation, request::encode};
 use rustix::net::sockopt::set_socket_linger;
 use std::{
     io::{self, BufReader, ErrorKind, Read, Write},

@@ -26,14 +26,9 @@ use crate::{
 use clap::Args;
 use clients::{AbusiveClients, ClientCounts, LARGE, LARGE_KEY, Observed, Targets};
 use iosdb_client::{ask_status, find_cluster};
-use iosdb_core::{
-    service::{
-        Access,
-        store::{Operation, request::encode},
-    },
-    time::Span,
-};
+use iosdb_core::{service::Access, time::Span};
 use iosdb_server::server::{ClientLimits, raise_file_limit};
+use iosdb_store::{Operation, request::encode};
 use processes::ProcessCluster;
 use serde_json::{Value, json};
 use std::{net::SocketAddr, path::PathBuf};

@@ -5,9 +5,9 @@ use crate::exit::{Exit, Failure};
 use iosdb_client::{Completion, Pipeline, PipelineOptions};
 use iosdb_core::{
     client::{Ask, ClientOptions, OperationId, Outcome, WhyUnknown},
-    service::store::{Operation, request::encode},
     time::{Span, Time},
 };
+use iosdb_store::{Operation, request::encode};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub const PREFIX: &str = "bench/";

@@ -21,14 +21,12 @@ use crate::{
     output::line,
 };
 use bytes::Bytes;
-use iosdb_core::{
-    ids::{LeaseId, Revision},
-    service::store::Part,
-};
+use iosdb_core::ids::{LeaseId, Revision};
 use iosdb_gateway::messages::{
     etcdserverpb::{DeleteRangeRequest, LeaseGrantRequest, PutRequest},
     mvccpb::KeyValue,
 };
+use iosdb_store::Part;
 use serde_json::json;
 use std::collections::{BTreeSet, VecDeque};
 

@@ -13,8 +13,8 @@ use crate::{
 use iosdb_core::{
     client::Ask,
     message::{Alarm, AlarmKind, Storage},
-    service::store::{List, Operation},
 };
+use iosdb_store::{List, Operation};
 
 pub async fn alarm(call: &Call, asked: AlarmRequest) -> Result<AlarmResponse, Error> {
     let kind = match asked.alarm() {

@@ -9,10 +9,8 @@ use crate::{
         ResignRequest, ResignResponse,
     },
 };
-use iosdb_core::{
-    ids::{LeaseId, Revision},
-    service::store::{Keys, Watch},
-};
+use iosdb_core::ids::{LeaseId, Revision};
+use iosdb_store::{Keys, Watch};
 
 pub async fn campaign(call: &Call, campaign: CampaignRequest) -> Result<CampaignResponse, Error> {
     let (revision, place) = queue::enter(call, &campaign.name, campaign.lease, &campaign.value).await?;

@@ -17,8 +17,8 @@ use bytes::Bytes;
 use iosdb_core::{
     client::Ask,
     ids::{LeaseId, Revision},
-    service::store::{Attach, Operation, Outcome, Put},
 };
+use iosdb_store::{Attach, Operation, Outcome, Put};
 
 /// `etcdctl endpoint health` reads this key, whether it exists or not.
 const HEALTH: &[u8] = b"health";

@@ -10,13 +10,8 @@ use crate::{
         LeaseTimeToLiveResponse,
     },
 };
-use iosdb_core::{
-    client::Ask,
-    ids::LeaseId,
-    message::ReadMode,
-    service::store::{List, Operation, Outcome, codec::encode_list},
-    time::Span,
-};
+use iosdb_core::{client::Ask, ids::LeaseId, message::ReadMode, time::Span};
+use iosdb_store::{List, Operation, Outcome, codec::encode_list};
 
 /// The longest time to live that etcd grants, in seconds. Ios shortens it to a hundred years.
 const TTL_MAX: i64 = 9_000_000_000;

@@ -6,7 +6,8 @@ use crate::{
     error::Error,
     messages::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse},
 };
-use iosdb_core::{client::Ask, service::store::Operation};
+use iosdb_core::client::Ask;
+use iosdb_store::Operation;
 
 pub async fn lock(call: &Call, lock: LockRequest) -> Result<LockResponse, Error> {
     let (revision, place) = queue::enter(call, &lock.name, lock.lease, b"").await?;

@@ -17,9 +17,9 @@ use iosdb_core::{
     ids::{Index, NodeId, Revision},
     journal::SnapshotSeal,
     message::{ClientRequest, ClientResponse, DurableSnapshot, ReadMode, Refusal},
-    service::store::{Keys, Operation, Outcome, Range},
     time::Span,
 };
+use iosdb_store::{Keys, Operation, Outcome, Range};
 
 /// How long a snapshot may take without progress.
 const SNAPSHOT_STALLS_MAX: Span = Span::secs(30);

@@ -22,7 +22,8 @@ use crate::{
     },
 };
 use bytes::Bytes;
-use iosdb_core::service::store::{self, Keys, Operation, Pair, Reply, codec::encode_list};
+use iosdb_store as store;
+use iosdb_store::{Keys, Operation, Pair, Reply, codec::encode_list};
 use prost::Message;
 use std::pin::Pin;
 

@@ -13,10 +13,10 @@ use iosdb_core::{
     client::Ask,
     ids::{LeaseId, Revision},
     message::{ReadMode, Refusal},
-    service::store::{
-        By, Compare, Keys, Operation, Order, Outcome, Pair, Part, Range, Relation, Target, Transaction, Watch,
-    },
     time::Span,
+};
+use iosdb_store::{
+    By, Compare, Keys, Operation, Order, Outcome, Pair, Part, Range, Relation, Target, Transaction, Watch,
 };
 
 /// The time to live of a lease that is made for a client without one.

@@ -19,12 +19,8 @@ use crate::{
     },
 };
 use bytes::Bytes;
-use iosdb_core::{
-    client::Ask,
-    ids::Revision,
-    message::ReadMode,
-    service::store::{By, Found, Operation, Order, Outcome, Part, Range, codec::Item},
-};
+use iosdb_core::{client::Ask, ids::Revision, message::ReadMode};
+use iosdb_store::{By, Found, Operation, Order, Outcome, Part, Range, codec::Item};
 
 /// How a range is read.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -18,8 +18,9 @@ use bytes::Bytes;
 use iosdb_core::{
     client::Ask,
     ids::{LeaseId, Revision},
-    service::store::{self, Keys, List, OPERATIONS_MAX, Operation, Outcome, Range, Relation, Target, codec::Item},
 };
+use iosdb_store as store;
+use iosdb_store::{Keys, List, OPERATIONS_MAX, Operation, Outcome, Range, Relation, Target, codec::Item};
 use std::collections::BTreeSet;
 
 /// Most compares, and most operations of each branch. This is etcd's default.

@@ -25,9 +25,9 @@ use iosdb_core::{
     client::Ask,
     ids::Revision,
     message::{ReadMode, Refusal},
-    service::store::{Event, Keys, List, Watch},
     time::{Span, Time},
 };
+use iosdb_store::{Event, Keys, List, Watch};
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -9,10 +9,8 @@ use crate::{
         watch_request::RequestUnion,
     },
 };
-use iosdb_core::{
-    client::Ask,
-    service::store::{Operation, codec::encode_list},
-};
+use iosdb_core::client::Ask;
+use iosdb_store::{Operation, codec::encode_list};
 
 const MIB: usize = 1 << 20;
 

@@ -24,12 +24,10 @@ use iosdb_core::{
     journal::SnapshotSeal,
     membership::Roster,
     message::{ClientRequest, ClientResponse, DurableSnapshot, Refusal, RequestKey, Status},
-    service::{
-        Access, Applied, EventCursor, Service,
-        store::{Limits as StoreLimits, Store},
-    },
+    service::{Access, Applied, EventCursor, Service},
     time::{Span, Time},
 };
+use iosdb_store::{Limits as StoreLimits, Store};
 use prost::Message;
 use std::{
     collections::BTreeMap,

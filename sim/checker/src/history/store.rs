@@ -7,13 +7,10 @@
 
 use super::{Answer, Marks, Outcome, Verb};
 use bytes::Bytes;
-use iosdb_core::{
-    backup::DISTANCE,
-    ids::Revision,
-    service::store::{
-        self, BadRequest, Found, Keys, Operation, Part, Range, Reply, Transaction, codec::Item, reply::BadReply,
-        request::check,
-    },
+use iosdb_core::{backup::DISTANCE, ids::Revision};
+use iosdb_store as store;
+use iosdb_store::{
+    BadRequest, Found, Keys, Operation, Part, Range, Reply, Transaction, codec::Item, reply::BadReply, request::check,
 };
 
 /// Encodes a request. The store refuses one that writes a key twice, so no history may contain it.

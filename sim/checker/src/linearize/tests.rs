@@ -461,9 +461,10 @@ fn the_model_and_the_real_store_answer_alike() {
     use crate::history::store::{done, encode_request};
     use iosdb_core::{
         ids::Index,
-        service::{Applied, Service, store},
+        service::{Applied, Service},
         time::Time,
     };
+    use iosdb_store as store;
     let mut draw = Draw::new(5);
     let mut real = store::Store::default();
     let (mut model, mut answers, mut undo) = (Store::default(), Vec::new(), Vec::new());

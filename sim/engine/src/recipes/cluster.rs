@@ -4,12 +4,10 @@ use crate::world::clock::Clock;
 use iosdb_core::{
     client::Ask,
     ids::{Index, Revision},
-    service::{
-        Applied, Service,
-        store::{Event, Keys, List, Operation, Store, Watch, request::encode},
-    },
+    service::{Applied, Service},
     time::Time,
 };
+use iosdb_store::{Event, Keys, List, Operation, Store, Watch, request::encode};
 
 /// Maximum bytes of events that are sent at once.
 const ROOM: usize = 1 << 16;

@@ -7,12 +7,12 @@ use super::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    client::{Ask, OperationId, Outcome, WhyNotDone, WhyUnknown, recipes::RecipeInput},
+    client::{Ask, OperationId, Outcome, WhyNotDone, WhyUnknown},
     ids::LeaseId,
     message::Refusal,
-    service::store::{List, Operation, Range, Target, request::encode},
     time::{Span, Time},
 };
+use iosdb_store::{List, Operation, Range, Target, recipes::RecipeInput, request::encode};
 
 /// A request on its way to the cluster.
 pub struct Request {

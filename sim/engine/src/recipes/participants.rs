@@ -10,13 +10,14 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    client::{
-        Ask, WatchId,
-        recipes::{Claim, ClaimOptions, End, Fence, Holding, Recipe, RecipeInput, RecipeOutput, Report, Target},
-    },
+    client::{Ask, WatchId},
     ids::Revision,
-    service::store::{Operation, Transaction, request::encode},
     time::{Span, Time},
+};
+use iosdb_store::{
+    Operation, Transaction,
+    recipes::{Claim, ClaimOptions, End, Fence, Holding, Recipe, RecipeInput, RecipeOutput, Report, Target},
+    request::encode,
 };
 
 /// One claim of a client. Everything that belongs to an earlier one is dropped.

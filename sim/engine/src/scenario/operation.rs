@@ -3,11 +3,8 @@
 use super::fields::Percent;
 use crate::choice::{Chooser, Stream};
 use bytes::Bytes;
-use iosdb_core::{
-    message::ReadMode,
-    service::store::{Keys, Watch},
-    time::Span,
-};
+use iosdb_core::{message::ReadMode, time::Span};
+use iosdb_store::{Keys, Watch};
 
 /// One request of a client: a single verb, or several that take effect atomically (`a ; b`). A read may begin with its
 /// mode (`stale get k`, `participant count`).

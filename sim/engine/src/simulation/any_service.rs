@@ -4,9 +4,10 @@ use iosdb_core::{
     backup::RestoredLeases,
     configuration::Configuration,
     ids::Revision,
-    service::{Access, Applied, Captured, EventCursor, KeyRange, Objection, Service, store::Store},
+    service::{Access, Applied, Captured, EventCursor, KeyRange, Objection, Service},
     time::Time,
 };
+use iosdb_store::Store;
 use std::fmt::Debug;
 
 /// The service of a simulated member.

@@ -12,9 +12,9 @@ use bytes::Bytes;
 use iosdb_core::{
     client::{Ask, Client, ClientInput, ClientOptions, ClientOutput, EndpointId, OperationId, Outcome},
     ids::{ConnectionId, NodeId},
-    service::store::{Operation, request},
     time::{Span, Time},
 };
+use iosdb_store::{Operation, request};
 
 /// The client deadline, longer than any run.
 const PATIENCE: Span = Span::secs(3600);

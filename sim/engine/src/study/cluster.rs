@@ -29,10 +29,10 @@ use iosdb_core::{
     interface::{DiskAction, DiskResult, Input, Note, Output, Timer},
     journal,
     message::{ClientRequest, ClientResponse, PeerMessage},
-    service::store::Store,
     time::{Span, Time},
     wire::{Encoder, Framed},
 };
+use iosdb_store::Store;
 use std::mem;
 
 /// The time before the measurement begins.

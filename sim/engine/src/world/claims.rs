@@ -14,13 +14,14 @@ use super::{
 use crate::{choice::Stream, oracle::Oracle, outcome::Counter};
 use bytes::Bytes;
 use iosdb_core::{
-    client::{
-        Ask, ClientInput, ClientOutput, OperationId, WatchId,
-        recipes::{Claim, ClaimOptions, End, Fence, Holding, Recipe, RecipeInput, RecipeOutput, Report, Target},
-    },
+    client::{Ask, ClientInput, ClientOutput, OperationId, WatchId},
     ids::Revision,
-    service::store::{Operation, Transaction, codec::encode_list},
     time::{Span, Time},
+};
+use iosdb_store::{
+    Operation, Transaction,
+    codec::encode_list,
+    recipes::{Claim, ClaimOptions, End, Fence, Holding, Recipe, RecipeInput, RecipeOutput, Report, Target},
 };
 
 /// The name of the lock. The keys of its queue begin with it and a slash.

@@ -13,12 +13,11 @@ use iosdb_core::{
     client::{Ask, ClientInput, ClientOutput, OperationId, Outcome},
     ids::{LeaseId, NodeId, Revision},
     message::ReadMode,
-    service::{
-        Service,
-        store::{self, Event, Keys, List, Operation, Range, Reply, Store, codec::encode_list, request::encode},
-    },
+    service::Service,
     time::{Span, Time},
 };
+use iosdb_store as store;
+use iosdb_store::{Event, Keys, List, Operation, Range, Reply, Store, codec::encode_list, request::encode};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The accounts. Their values are numbers.

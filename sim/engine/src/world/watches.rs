@@ -13,12 +13,10 @@ use iosdb_core::{
     client::{ClientInput, WatchEnd, WatchId},
     ids::{NodeId, Revision},
     message::Refusal,
-    service::{
-        Service,
-        store::{Event, Keys, List, Marks, Pair, Watch},
-    },
+    service::Service,
     time::Span,
 };
+use iosdb_store::{Event, Keys, List, Marks, Pair, Watch};
 use std::collections::BTreeMap;
 
 /// The longest time that a client takes to consume an answer.
@@ -301,7 +299,8 @@ impl World {
 mod tests {
     use super::*;
     use crate::scenario::Scenario;
-    use iosdb_core::{ids::LeaseId, service::store::codec::encode_list};
+    use iosdb_core::ids::LeaseId;
+    use iosdb_store::codec::encode_list;
 
     const fn put<'a>(revision: u64, key: &'a [u8]) -> Event<'a> {
         let marks =

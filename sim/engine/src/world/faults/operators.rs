@@ -14,9 +14,9 @@ use iosdb_core::{
     ids::{Index, NodeId, Sequence, SessionId},
     interface::Input,
     message::{ClientRequest, ClientResponse, Refusal, RequestKey},
-    service::store::{Operation, request},
     time::Span,
 };
+use iosdb_store::{Operation, request};
 
 /// The tag of every transfer command.
 pub(super) const TRANSFER: u64 = 0;
