@@ -99,7 +99,8 @@ impl LocalClient {
         let operation = OperationId(self.next);
         self.next += 1;
         self.askers.insert(operation, asker);
-        self.step(now, ClientInput::Submit { operation, ask, payload, deadline }, node);
+        let is_urgent = iosdb_store::is_refresh(&payload);
+        self.step(now, ClientInput::Submit { operation, ask, payload, deadline, is_urgent }, node);
     }
 
     /// Takes a reply of the node.

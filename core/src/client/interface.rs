@@ -65,6 +65,8 @@ pub enum ClientInput {
         /// The request, as the service encodes it.
         payload: Bytes,
         deadline: Time,
+        /// Whether it is a write that keeps something alive, such as the refresh of a lease. It overtakes other writes.
+        is_urgent: bool,
     },
     /// A requested connection is up.
     Connected { endpoint: EndpointId },

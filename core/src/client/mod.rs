@@ -90,7 +90,6 @@ pub use interface::{
 use crate::{
     ids::ClusterId,
     message::Refusal,
-    service::store::request::is_refresh,
     time::{Span, Time},
 };
 use alloc::{string::String, vec::Vec};
@@ -196,8 +195,8 @@ impl Client {
     pub fn step(&mut self, now: Time, input: ClientInput, out: &mut Vec<ClientOutput>) {
         let turn = &mut Turn { now, out };
         match input {
-            ClientInput::Submit { operation, ask, payload, deadline } => {
-                self.submit(turn, operation, ask, payload, deadline);
+            ClientInput::Submit { operation, ask, payload, deadline, is_urgent } => {
+                self.submit(turn, operation, ask, payload, deadline, is_urgent && ask == Ask::Write);
             }
             ClientInput::Connected { endpoint } => self.connected(turn, endpoint),
             ClientInput::Disconnected { endpoint } => self.disconnected(turn, endpoint),
@@ -248,9 +247,15 @@ impl Client {
         self.operations.len() - usize::from(self.session_request.is_some())
     }
 
-    fn submit(&mut self, turn: &mut Turn, operation: OperationId, ask: Ask, payload: Bytes, deadline: Time) {
-        // A request of another service that looks like a refresh is only sent earlier.
-        let is_urgent = ask == Ask::Write && is_refresh(&payload);
+    fn submit(
+        &mut self,
+        turn: &mut Turn,
+        operation: OperationId,
+        ask: Ask,
+        payload: Bytes,
+        deadline: Time,
+        is_urgent: bool,
+    ) {
         self.keeps_leases |= is_urgent;
         if let Err(why) = self.may_submit(payload.len(), is_urgent) {
             turn.complete(operation, Outcome::NotDone { why });

@@ -230,7 +230,8 @@ impl Pipeline {
         self.next_operation += 1;
         let lane = self.idle_lane();
         self.lanes[lane].outstanding += 1;
-        self.inputs.push(lane, ClientInput::Submit { operation, ask: ask.into(), payload, deadline });
+        let is_urgent = iosdb_store::is_refresh(&payload);
+        self.inputs.push(lane, ClientInput::Submit { operation, ask: ask.into(), payload, deadline, is_urgent });
         operation
     }
 

@@ -166,7 +166,13 @@ impl World {
         let patience = if calm { 200 } else { 5 + below(&mut self.rng, 300) };
         let deadline = self.now + Span::millis(patience);
         self.submitted.push((access, payload.clone(), deadline));
-        self.step(ClientInput::Submit { operation: OperationId(number), ask: access.into(), payload, deadline });
+        self.step(ClientInput::Submit {
+            operation: OperationId(number),
+            ask: access.into(),
+            payload,
+            deadline,
+            is_urgent: false,
+        });
     }
 
     fn connect(&mut self) {

@@ -85,7 +85,7 @@ impl Rig {
         let said = format!("submit o{operation} {access:?}");
         let payload = Bytes::from(format!("p{operation}"));
         let (operation, deadline) = (OperationId(operation), self.now + deadline);
-        self.step(&said, ClientInput::Submit { operation, ask: access.into(), payload, deadline })
+        self.step(&said, ClientInput::Submit { operation, ask: access.into(), payload, deadline, is_urgent: false })
     }
 
     fn write(&mut self, operation: u64) -> &mut Self {
@@ -99,7 +99,7 @@ impl Rig {
     fn read_as(&mut self, operation: u64, mode: ReadMode) -> &mut Self {
         let payload = Bytes::from(format!("p{operation}"));
         let (operation, deadline) = (OperationId(operation), self.now + Span::secs(10));
-        let input = ClientInput::Submit { operation, ask: Ask::Read(mode), payload, deadline };
+        let input = ClientInput::Submit { operation, ask: Ask::Read(mode), payload, deadline, is_urgent: false };
         self.step(&format!("submit {operation} {mode} read"), input)
     }
 

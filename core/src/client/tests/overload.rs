@@ -1,10 +1,6 @@
 //! Scripts of a client whose node is slow or overloaded.
 
 use super::*;
-use crate::{
-    ids::LeaseId,
-    service::store::{List, Operation, codec::encode_list},
-};
 use expect_test::expect;
 
 const BUSY: Refusal = Refusal::Overloaded { retry_after: Span::millis(400) };
@@ -137,11 +133,13 @@ fn a_refused_write_does_not_hold_up_the_mark_unless_an_attempt_was_lost() {
 
 #[test]
 fn a_refresh_overtakes_the_writes_of_its_own_client() {
-    let leases = encode_list(&[LeaseId(7)]);
-    let payload = Bytes::from(encode_list(&[Operation::Refresh { leases: List::new(&leases) }]));
+    let payload = Bytes::from_static(b"refresh");
     let refresh = |rig: &mut Rig, operation| {
         let (operation, payload) = (OperationId(operation), payload.clone());
-        rig.step("refresh", ClientInput::Submit { operation, ask: Ask::Write, payload, deadline: Time::NEVER });
+        rig.step(
+            "refresh",
+            ClientInput::Submit { operation, ask: Ask::Write, payload, deadline: Time::NEVER, is_urgent: true },
+        );
     };
     let mut rig = Rig::with(1, ClientOptions { operations_max: 100, ..ClientOptions::default() });
     refresh(rig.in_session(), 1);

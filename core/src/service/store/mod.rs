@@ -31,7 +31,7 @@ pub mod watch;
 pub use codec::List;
 pub use leases::{TTL_MAX, TTL_MIN};
 pub use reply::{Brief, Found, Marks, Outcome, Pair, Problem, REPLY_MAX, Reply};
-pub use request::{Attach, BadRequest, By, Keys, OPERATIONS_MAX, Operation, Order, Part, Put, Range};
+pub use request::{Attach, BadRequest, By, Keys, OPERATIONS_MAX, Operation, Order, Part, Put, Range, is_refresh};
 pub(crate) use snapshot::{is_change, is_head};
 pub use transaction::{Compare, Relation, Target, Transaction};
 pub use watch::{Event, Watch};

@@ -746,7 +746,7 @@ fn collect_writes<'a>(operation: &Operation<'a>, writes: &mut Vec<Written<'a>>) 
 
 /// Whether a request only refreshes leases.
 #[inline]
-pub(crate) fn is_refresh(request: &[u8]) -> bool {
+pub fn is_refresh(request: &[u8]) -> bool {
     let refreshes = |operation| matches!(operation, Some(Operation::Refresh { .. }));
     request.first() == Some(&REFRESH) && List::new(request).into_iter().all(refreshes)
 }

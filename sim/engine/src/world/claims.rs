@@ -164,7 +164,8 @@ impl World {
         match output {
             RecipeOutput::Submit { request, ask, payload, deadline } => {
                 let operation = OperationId(first + request.0);
-                return Some(ClientInput::Submit { operation, ask, payload, deadline });
+                let is_urgent = iosdb_store::is_refresh(&payload);
+                return Some(ClientInput::Submit { operation, ask, payload, deadline, is_urgent });
             }
             RecipeOutput::Watch { watch, payload, from } => {
                 return Some(ClientInput::Watch { watch: WatchId(first + watch.0), payload, from });
@@ -253,7 +254,8 @@ impl World {
         self.trace_lock(name, || format!("sends the write \"guarded = {token}\""));
         let payload = Bytes::from(encode_list(&[write]));
         let (operation, deadline) = (OperationId(first + WRITE), self.now() + self.scenario.cluster.client_deadline);
-        Some(ClientInput::Submit { operation, ask: Ask::Write, payload, deadline })
+        let is_urgent = iosdb_store::is_refresh(&payload);
+        Some(ClientInput::Submit { operation, ask: Ask::Write, payload, deadline, is_urgent })
     }
 
     /// A change of the store, when the first member executes it.

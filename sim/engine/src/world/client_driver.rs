@@ -514,7 +514,8 @@ impl World {
             _ => invoked + self.scenario.cluster.client_deadline,
         };
         let operation = OperationId(u64::from(number));
-        self.feed_client(name, ClientInput::Submit { operation, ask, payload, deadline });
+        let is_urgent = iosdb_store::is_refresh(&payload);
+        self.feed_client(name, ClientInput::Submit { operation, ask, payload, deadline, is_urgent });
     }
 
     /// An operation has ended.

@@ -175,7 +175,8 @@ impl World {
         let ask = if client.teller.at.is_some() { Ask::Read(ReadMode::Leader) } else { Ask::Write };
         let deadline = now + self.scenario.cluster.client_deadline;
         let payload = request.expect("the request is valid");
-        Some(ClientInput::Submit { operation: OperationId(FIRST + number), ask, payload, deadline })
+        let is_urgent = iosdb_store::is_refresh(&payload);
+        Some(ClientInput::Submit { operation: OperationId(FIRST + number), ask, payload, deadline, is_urgent })
     }
 
     /// Whether a client's output is the outcome of a transfer. If so, it is checked, and the next one follows.
