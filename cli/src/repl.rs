@@ -15,12 +15,10 @@ use crate::{
 use bytes::Bytes;
 use clap::CommandFactory;
 use completion::LineHelper;
-use iosdb_core::{
-    service::{
-        Access, Application,
-        application::{UnknownApplication, Verb},
-    },
-    time::Span,
+use iosdb_core::{service::Access, time::Span};
+use iosdb_store::{
+    Application,
+    application::{UnknownApplication, Verb},
 };
 use programs::{Interrupts, Line};
 use rustyline::{CompletionType, Config, Editor, error::ReadlineError, history::FileHistory};

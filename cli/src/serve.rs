@@ -13,7 +13,7 @@ use crate::{
     shell_commands::{ServeCommand, absolute_text, as_user, find_listener, own_command, quoted},
     signals,
 };
-use iosdb_core::{ids::NodeId, interface::Fault, service::Application};
+use iosdb_core::{ids::NodeId, interface::Fault};
 use iosdb_server::{
     End,
     directory::{Directory, DirectoryError},
@@ -22,7 +22,7 @@ use iosdb_server::{
     http::HttpConfig,
     server::{self, Server, ServerConfig, ServerError, Stopper},
 };
-use iosdb_store::{Limits, Store};
+use iosdb_store::{Application, Limits, Store};
 use std::{
     backtrace::{Backtrace, BacktraceStatus},
     io::{self, Read},

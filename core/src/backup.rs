@@ -19,10 +19,6 @@
 //! - *Nothing of the old cluster's clients is left.* Their sessions have ended, and their leases have new ids. Watches
 //!   and reads of old revisions are refused as compacted, because nobody knows what happened between.
 
-mod filter;
-
-pub use filter::Filter;
-
 use crate::{
     configuration::{Configuration, ConfigurationHistory},
     ids::{Index, NodeId},
@@ -173,6 +169,3 @@ impl<S: Service> Iterator for Restoration<S> {
         self.founding.take().map(Founding::finish)
     }
 }
-
-#[cfg(test)]
-mod tests;

@@ -283,6 +283,7 @@ pub struct Revision(pub u64);
 
 impl Revision {
     #[must_use]
+    #[inline]
     pub fn next(self) -> Revision {
         Revision(self.0.saturating_add(1))
     }

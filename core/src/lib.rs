@@ -7,20 +7,21 @@
 //!
 //! ```
 //! use iosdb_core::{Node, NodeConfig, configuration::*, ids::*, interface::*, journal, options::*, ram_disk::*};
-//! use iosdb_core::{service::dummy::Dummy, time::Time};
+//! use iosdb_core::time::Time;
+//! use iosdb_store::Store;
 //!
 //! let members: Vec<NodeId> = (0..3).map(NodeId).collect();
 //! let configuration =
 //!     Configuration::new(ConfigurationDraft { members: members.clone(), ..Default::default() }).unwrap();
 //! let mut disks = vec![RamDisk::default(); 3];
-//! let mut nodes: Vec<Node<Dummy>> = (0..3)
+//! let mut nodes: Vec<Node<Store>> = (0..3)
 //!     .map(|n| {
 //!         for action in journal::format(members[n], DiskNonce(n as u128), &configuration) {
 //!             disks[n].perform(&action);
 //!         }
 //!         let config =
 //!             NodeConfig { node: members[n], configuration: configuration.clone(), options: Options::default() };
-//!         Node::open(config, Dummy::default(), n as u64, Time::ZERO, &mut disks[n]).unwrap()
+//!         Node::open(config, Store::default(), n as u64, Time::ZERO, &mut disks[n]).unwrap()
 //!     })
 //!     .collect();
 //! // Links come up. Messages and disk completions arrive at once; time passes only when nothing else is due.

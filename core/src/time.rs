@@ -32,6 +32,7 @@ impl Time {
 
     /// The time since `earlier`, or zero if `earlier` is later.
     #[must_use]
+    #[inline]
     pub fn since(self, earlier: Time) -> Span {
         Span(self.0.saturating_sub(earlier.0))
     }
@@ -42,24 +43,29 @@ impl Span {
     /// Longer than any run: the timeout of a request without one.
     pub const FOREVER: Span = Span(u64::MAX);
 
+    #[inline]
     pub const fn nanos(nanos: u64) -> Span {
         Span(nanos)
     }
 
+    #[inline]
     pub const fn micros(micros: u64) -> Span {
         Span(micros * 1_000)
     }
 
+    #[inline]
     pub const fn millis(millis: u64) -> Span {
         Span(millis * 1_000_000)
     }
 
+    #[inline]
     pub const fn secs(secs: u64) -> Span {
         Span(secs * 1_000_000_000)
     }
 
     /// `by` times this span, saturating.
     #[must_use]
+    #[inline]
     pub const fn times(self, by: u64) -> Span {
         Span(self.0.saturating_mul(by))
     }
@@ -67,6 +73,7 @@ impl Span {
 
 impl Add<Span> for Time {
     type Output = Time;
+    #[inline]
     fn add(self, span: Span) -> Time {
         Time(self.0.saturating_add(span.0))
     }
@@ -74,6 +81,7 @@ impl Add<Span> for Time {
 
 impl Sub<Span> for Time {
     type Output = Time;
+    #[inline]
     fn sub(self, span: Span) -> Time {
         Time(self.0.saturating_sub(span.0))
     }
@@ -81,6 +89,7 @@ impl Sub<Span> for Time {
 
 impl Add for Span {
     type Output = Span;
+    #[inline]
     fn add(self, other: Span) -> Span {
         Span(self.0.saturating_add(other.0))
     }

@@ -31,13 +31,14 @@ use iosdb_core::{
     journal,
     membership::Roster,
     options::{self, Options},
-    service::{self, Application, Service},
+    service::{self, Service},
 };
-use iosdb_net::random;
 use iosdb_net::{
     clock::{Clock, unix_ns},
+    random,
     timer::Timer,
 };
+use iosdb_store::Application;
 use mio::{Interest, Poll, Waker, net::TcpListener};
 use std::{
     collections::BTreeMap,

@@ -1,13 +1,8 @@
 //! Settings for text commands that arrive over HTTP: their language, how reads are answered, and how long a request
 //! waits for its outcome.
 
-use iosdb_core::{
-    client::Ask,
-    message::ReadMode,
-    options::Options,
-    service::{Access, Application},
-    time::Span,
-};
+use iosdb_core::{client::Ask, message::ReadMode, options::Options, service::Access, time::Span};
+use iosdb_store::Application;
 
 /// Time after which a command without an answer is reported as having an unknown outcome.
 pub(crate) const OUTCOME_WITHIN: Span = Span::secs(5);

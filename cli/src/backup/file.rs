@@ -9,7 +9,7 @@ use iosdb_core::{
     configuration::{Configuration, ConfigurationDraft, ConfigurationHistory},
     ids::{ClusterId, LeaseId, NodeId},
     service::{
-        Application, Machine, Service,
+        Machine, Service,
         snapshot::{Restorer, Snapshotter},
     },
 };
@@ -18,6 +18,7 @@ use iosdb_gateway::{
     export,
 };
 use iosdb_net::clock::unix_ns;
+use iosdb_store::Application;
 use std::{
     fs::{self, File},
     io::{self, BufRead, BufReader, ErrorKind, IsTerminal, Read},

@@ -27,12 +27,11 @@ use iosdb_core::{
     membership::{Addresses, Roster},
     message::is_wildcard,
     options::{self, Options},
-    service::Application,
     time::Span,
 };
 use iosdb_gateway::Version;
 use iosdb_server::{disk::Persistence, etcd::tls::TlsFiles, server::ClientLimits};
-use iosdb_store::Store;
+use iosdb_store::{Application, Store};
 use members::{addresses, check_listen, read_members};
 use std::{collections::BTreeMap, path::Path};
 use values::{ClientsMax, ClientsMemory, LeaseSetting, OptionalPath, StateMax, UnsafePersistence};

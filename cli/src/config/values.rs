@@ -4,12 +4,12 @@ use iosdb_core::{
     configuration::{Lease, NoLease},
     options::{Delegate, Participant, Seal, Thrifty},
     quorum::QuorumSpec,
-    service::{Application, application::UnknownApplication},
     time::Span,
     units,
 };
 use iosdb_gateway::Version;
 use iosdb_server::disk::Persistence;
+use iosdb_store::{Application, application::UnknownApplication};
 use std::{fmt, path::PathBuf};
 use toml::de::DeValue;
 

@@ -23,13 +23,13 @@ use iosdb_core::{
     ids::{ClusterId, NodeId, NodeSet},
     journal::{Identity, JournalError},
     recover::{Recovery, Remains, identity_in},
-    service::Application,
 };
 use iosdb_gateway::backup::{Head, utc};
 use iosdb_server::{
     directory::Directory,
     server::{self, ServerError},
 };
+use iosdb_store::Application;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 

@@ -2,8 +2,8 @@
 
 use crate::{arguments::Arguments, connection::Connection, output::is_unprintable};
 use clap::{Command, CommandFactory};
-use iosdb_core::service::{Access, Application};
-use iosdb_store::{Keys, Operation, Outcome, Part, Range, Reply, request::encode};
+use iosdb_core::service::Access;
+use iosdb_store::{Application, Keys, Operation, Outcome, Part, Range, Reply, request::encode};
 use rustyline::{
     Context, Helper,
     completion::Completer,

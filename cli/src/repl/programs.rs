@@ -11,8 +11,11 @@ use crate::{
     signals,
 };
 use clap::{CommandFactory, error::ErrorKind};
-use iosdb_core::{service::application::Invalid, spelling::nearest};
-use iosdb_store::text::{self, VERBS};
+use iosdb_core::spelling::nearest;
+use iosdb_store::{
+    application::Invalid,
+    text::{self, VERBS},
+};
 use rustix::process::Signal;
 use signal_hook::consts::SIGINT;
 use std::{

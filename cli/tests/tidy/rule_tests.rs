@@ -81,7 +81,7 @@ fn every_rule_fires() {
     let terse = "/// Its id.\n\n".repeat(rules::TERSE_MAX + 1);
     let endless = "word ".repeat(2000);
     let recipe = "## Recipes\n| an item | `core/src/lib.rs`: `extern crate`, `mod gone` |\n";
-    let cases: [(rules::Rule, &str, &str, &str); 37] = [
+    let cases: [(rules::Rule, &str, &str, &str); 38] = [
         (rules::headers, "sim/src/a.rs", "use b;\n//! Late.\n", "opens without"),
         (rules::headers, "sim/src/a.rs", "// A comment.\n", "opens without"),
         (rules::terse_comments, "sim/src/a.rs", &terse, "a.rs: \"Its id.\""),
@@ -93,6 +93,7 @@ fn every_rule_fires() {
         (rules::vague_names, "sim/src/utils.rs", "", "does not say what is in it"),
         (rules::vague_names, "sim/src/common/mod.rs", "", "does not say what is in it"),
         (rules::std_in_core, "core/src/ids.rs", "//! Names.\nextern crate std;\n", "ids.rs:2"),
+        (rules::std_in_core, "core/store/src/lib.rs", "//! Store.\n", "`#![no_std]` is gone"),
         (rules::std_in_core, "core/src/lib.rs", "//! Core.\n#![no_std]\n", "`#![forbid(unsafe_code)]` is gone"),
         (rules::service_in_the_protocol, "core/src/client/a.rs", "fn f<S: Service>() {}\n", "a.rs:1"),
         (rules::service_in_the_protocol, "core/src/wire/a.rs", "//! W.\nfn f(s: &dyn Service) {}\n", "a.rs:2"),

@@ -108,10 +108,10 @@ pub fn vague_names(tree: &Tree) -> Vec<String> {
     vague.map(|(path, _)| format!("{path}: the name does not say what is in it")).collect()
 }
 
-/// The core stays `no_std`, so that the compiler keeps clocks, threads and files out of it.
+/// The core and the store stay `no_std`, so that the compiler keeps clocks, threads and files out of them.
 pub fn std_in_core(tree: &Tree) -> Vec<String> {
     let mut problems = Vec::new();
-    for (path, text) in tree.ending(".rs").filter(|(path, _)| path.starts_with("core/src/")) {
+    for (path, text) in tree.ending(".rs").filter(|(path, _)| path.starts_with("core/") && path.contains("/src/")) {
         let mut before = "";
         for (line, number) in text.lines().zip(1..) {
             if line.contains("extern crate std") && before.trim() != "#[cfg(test)]" {
@@ -119,7 +119,7 @@ pub fn std_in_core(tree: &Tree) -> Vec<String> {
             }
             before = line;
         }
-        if path == "core/src/lib.rs" {
+        if path.ends_with("/src/lib.rs") {
             let kept = ["#![no_std]", "#![forbid(unsafe_code)]"].into_iter().filter(|kept| !text.contains(kept));
             problems.extend(kept.map(|kept| format!("{path}: `{kept}` is gone")));
         }
@@ -172,8 +172,12 @@ pub fn arrows(tree: &Tree) -> Vec<String> {
     let mut problems = Vec::new();
     let mut expected = Vec::new();
     for (name, manifest) in &members {
-        let used: BTreeSet<String> =
+        let mut used: BTreeSet<String> =
             dependencies(manifest).map(|(used, _)| used).filter(|used| names.contains(used.as_str())).collect();
+        // The tests of the core may run nodes with the store. Cargo refuses any other circle.
+        if name == "iosdb-core" {
+            used.remove("iosdb-store");
+        }
         for used in &used {
             let (from, to) = (name.as_str(), used.as_str());
             if !may_depend(from, to) {

@@ -16,9 +16,9 @@ use iosdb_core::{
         admission::{Request, Waiter},
         turn::Turn,
     },
-    service::store::{self, Store},
     time::{Span, Time},
 };
+use iosdb_store::Store;
 use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
 use std::collections::VecDeque;
 
@@ -281,8 +281,8 @@ impl NodeCluster {
                 for _ in 0..batch {
                     sequence += 1;
                     let key = (sequence % 10_000).to_le_bytes();
-                    let put = store::Operation::put(&key, &value);
-                    let payload = store::request::encode(&[put]).expect("within the limits");
+                    let put = iosdb_store::Operation::put(&key, &value);
+                    let payload = iosdb_store::request::encode(&[put]).expect("within the limits");
                     let request = ClientRequest::Write {
                         session,
                         sequence: Sequence(sequence),

@@ -72,7 +72,6 @@ mod cluster;
 mod interface;
 mod links;
 mod operations;
-pub mod recipes;
 mod retry_budget;
 mod sending;
 mod session;

@@ -4,9 +4,6 @@
 //! session once, remembers the reply, and keeps log time. A replica applies committed batches to that machine.
 //!
 //! - [`session`]: sessions, service and log time as one deterministic state.
-//! - [`store`]: the key-value store with its history, transactions and leases.
-//! - [`dummy`]: answers `ping`, to measure everything except a service.
-//! - [`application`]: one of these, chosen at run time.
 //! - [`snapshot`]: encodes the whole state in small steps while it keeps changing, and restores it; [`capture`] does
 //!   that for one ordered map.
 //!
@@ -15,11 +12,9 @@
 pub mod capture;
 pub mod session;
 pub mod snapshot;
-pub mod store;
-pub mod dummy;
-pub mod application;
+#[cfg(test)]
+mod tape;
 
-pub use application::Application;
 pub use capture::Captured;
 pub use session::{Answer, Machine};
 
@@ -114,13 +109,15 @@ impl From<Revision> for EventCursor {
     }
 }
 
-pub(crate) fn hash_words<const N: usize>(words: [u64; N]) -> u64 {
+/// A hash of integers, for fingerprints.
+#[inline]
+pub fn hash_words<const N: usize>(words: [u64; N]) -> u64 {
     xxh3_64(word_bytes(words).as_flattened())
 }
 
 /// The bytes of integers. `words.map(u64::to_le_bytes)` would call a function for each of them.
 #[inline]
-fn word_bytes<const N: usize>(words: [u64; N]) -> [[u8; 8]; N] {
+pub fn word_bytes<const N: usize>(words: [u64; N]) -> [[u8; 8]; N] {
     let mut bytes = [[0; 8]; N];
     for (bytes, word) in bytes.iter_mut().zip(&words) {
         *bytes = word.to_le_bytes();

@@ -30,9 +30,9 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 /// time.
 const STEPS_MAX: usize = 1024;
 /// The highest count accepted from a snapshot. No cluster reaches it, and counting on from it cannot overflow.
-pub(crate) const COUNT_MAX: u64 = u64::MAX / 2;
+pub const COUNT_MAX: u64 = u64::MAX / 2;
 /// Maximum bytes of one part. The largest are a key with its value, and the reply of a session.
-pub(crate) const PART_MAX: usize = 64 << 20;
+pub const PART_MAX: usize = 64 << 20;
 
 /// The first part of a snapshot.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -240,7 +240,7 @@ impl<S: Service> Restorer<S> {
         Ok(())
     }
 
-    /// Returns the state of a [backup](crate::backup::Filter), if it is complete and has the expected index. It has no
+    /// Returns the state of a backup, if it is complete and has the expected index. It has no
     /// hash to compare, because parts of the snapshot are left out. The caller checks its bytes.
     pub fn finish_backup(self, index: Index) -> Result<Machine<S>, BadSnapshot> {
         let state_hash = self.machine.state_hash();

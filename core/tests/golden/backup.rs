@@ -8,10 +8,11 @@ use iosdb_core::{
     journal::SnapshotSeal,
     message::{ClientRequest, ClientResponse, DurableSnapshot},
     service::{
-        Application, Machine, Service,
+        Machine, Service,
         snapshot::{Restorer, Snapshotter},
     },
 };
+use iosdb_store::Application;
 
 /// A snapshot that a client has copied.
 pub struct Backup {

@@ -11,9 +11,9 @@ use iosdb_core::{
     message::{ClientRequest, ClientResponse, Founded, PeerMessage, RequestKey},
     options::{JournalOptions, Options, Seal, Thrifty},
     quorum::QuorumSpec,
-    service::Application,
     time::{Span, Time},
 };
+use iosdb_store::Application;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// The connection of the script's only client. With `client=local` the client is inside a node's own process.

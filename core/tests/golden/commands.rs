@@ -65,9 +65,10 @@ use iosdb_core::{
     interface::{DiskError, DiskResult, Input},
     membership::{Addresses, Disk, Edit, EditError, Setting},
     message::ClientRequest,
-    service::{Access, Application},
+    service::Access,
     time::Span,
 };
+use iosdb_store::Application;
 
 /// Runs one command.
 pub fn perform(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {

@@ -5,8 +5,8 @@ use iosdb_core::{
     ids::{Index, NodeId, NodeSet, OpId},
     journal,
     recover::{Recovery, Remains},
-    service::Application,
 };
+use iosdb_store::Application;
 
 pub fn seal(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
     if cluster.is_up(id) {

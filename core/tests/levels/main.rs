@@ -13,9 +13,9 @@ use iosdb_core::{
     message::ClientRequest,
     options::Options,
     ram_disk::RamDisk,
-    service::store::Store,
     time::Time,
 };
+use iosdb_store::Store;
 
 const DIRECTORIES: [(u32, &str); 3] =
     [(1, include_str!("level-1.txt")), (2, include_str!("level-2.txt")), (3, include_str!("level-3.txt"))];

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! {"cluster":"5a0c...","format":"ios-backup-2","index":41,"member":0,"revision":42,"time":"2026-12-22T13:40:06Z"}
-//! the snapshot of that member              without history and sessions: see `core/src/backup/filter.rs`
+//! the snapshot of that member              without history and sessions: see `core/store/src/backup.rs`
 //! a part of length 0                       4 bytes
 //! empty lines                              up to a multiple of 512 bytes
 //! the SHA-256 of everything before         32 bytes
@@ -13,10 +13,10 @@
 //! `ios-backup-1` is only read. It has the whole snapshot, with its length and hash in the first line.
 
 use iosdb_core::{
-    backup::Filter,
     ids::{ClusterId, Index, NodeId, Revision},
     service::snapshot::BadSnapshot,
 };
+use iosdb_store::BackupFilter;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
@@ -85,7 +85,7 @@ impl Head {
 
 /// Turns the blocks of a snapshot into the bytes of a backup.
 pub struct Encoder {
-    filter: Filter,
+    filter: BackupFilter,
     checksum: Checksum,
 }
 
@@ -94,7 +94,7 @@ impl Encoder {
     pub fn begin(head: &Head) -> (Self, Vec<u8>) {
         let (line, mut checksum) = (head.line().into_bytes(), Checksum::default());
         checksum.add(&line);
-        (Self { filter: Filter::default(), checksum }, line)
+        (Self { filter: BackupFilter::default(), checksum }, line)
     }
 
     /// Returns the next bytes. There may be none.

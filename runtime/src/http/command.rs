@@ -13,9 +13,10 @@ use http::{Method, Request};
 use iosdb_core::{
     client::{Outcome, WhyNotDone},
     message::Refusal,
-    service::{Access, Application},
+    service::Access,
 };
 use iosdb_gateway::percent_decoded;
+use iosdb_store::Application;
 
 /// A command for the service.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -17,12 +17,9 @@ use super::{
 };
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request};
-use iosdb_core::{
-    ids::Revision,
-    service::{Access, Application},
-};
+use iosdb_core::{ids::Revision, service::Access};
 use iosdb_gateway::percent_decoded;
-use iosdb_store::{Brief, Operation, Outcome, Reply, Transaction, request::encode};
+use iosdb_store::{Application, Brief, Operation, Outcome, Reply, Transaction, request::encode};
 
 /// The path before a key's name.
 pub(super) const PREFIX: &str = "/keys/";

@@ -10,11 +10,11 @@ use super::{
 };
 use bytes::Bytes;
 use http::{Method, Request, Uri};
-use iosdb_core::service::Application;
 use iosdb_gateway::{
     Version,
     browsers::{self, Names},
 };
+use iosdb_store::Application;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Page {

@@ -1,21 +1,89 @@
-//! A random test: watches with all sorts of clients over a store that changes, is compacted and is replaced.
+//! A random test: watches with all sorts of clients over a service that changes, is compacted and is replaced.
 
 use super::*;
-use crate::{
-    ids::Index,
-    service::{
-        Applied,
-        store::{Event, Keys, List, Operation, Store, Watch as Request, request::encode},
-    },
-};
-use alloc::{format, string::String, vec};
+use crate::service::{Access, Applied, Captured, KeyRange, Objection};
+use alloc::vec;
 use rand_chacha::{
     ChaCha8Rng,
     rand_core::{RngCore, SeedableRng},
 };
 
-/// An event as text, with its revision and key.
-type Seen = (Revision, Vec<u8>, String);
+/// A change: its revision, key and value.
+type Seen = (Revision, Vec<u8>, Vec<u8>);
+
+/// A service that consists of its history. A watch is two bytes: its first key, and the end of its keys.
+struct Changes {
+    history: Vec<Seen>,
+    revision: Revision,
+    oldest: Revision,
+}
+
+const ALL: Bytes = Bytes::from_static(&[0, 0xff]);
+
+impl Changes {
+    fn write(&mut self, pairs: impl IntoIterator<Item = (Vec<u8>, Vec<u8>)>) {
+        self.revision = self.revision.next();
+        self.history.extend(pairs.into_iter().map(|(key, value)| (self.revision, key, value)));
+    }
+
+    fn since(&self, revision: Revision) -> &[Seen] {
+        &self.history[self.history.partition_point(|change| change.0 < revision)..]
+    }
+}
+
+impl Service for Changes {
+    fn revision(&self) -> Revision {
+        self.revision
+    }
+
+    fn oldest(&self) -> Revision {
+        self.oldest
+    }
+
+    fn watched_keys(&self, watch: &[u8]) -> Result<KeyRange, Objection> {
+        Ok(KeyRange { first: vec![watch[0]], end: Some(vec![watch[1]]) })
+    }
+
+    fn changes_after(&self, revision: Revision, see: &mut dyn FnMut(Revision, &[u8])) {
+        assert!(revision.next() >= self.oldest);
+        self.since(revision.next()).iter().for_each(|(revision, key, _)| see(*revision, key));
+    }
+
+    fn events(&self, watch: &[u8], from: EventCursor, room: usize, events: &mut Vec<u8>) -> EventCursor {
+        assert!(from.revision >= self.oldest);
+        for changes in self.since(from.revision).chunk_by(|one, other| one.0 == other.0) {
+            if events.len() >= room {
+                return changes[0].0.into();
+            }
+            for change in changes.iter().filter(|change| (watch[0]..watch[1]).contains(&change.1[0])) {
+                *events = postcard::to_extend(change, core::mem::take(events)).unwrap();
+            }
+        }
+        from.revision.max(self.revision.next()).into()
+    }
+
+    // Watches use none of the rest.
+    fn apply(&mut self, _: &Applied, _: &[u8], _: &mut Vec<u8>) {}
+    fn abridge(&self, _: &[u8], _: &mut Vec<u8>) {}
+    fn query(&self, _: &[u8], _: &mut Vec<u8>) {}
+    fn check(&self, _: Access, _: &[u8]) -> Result<(), Objection> {
+        Ok(())
+    }
+    fn fingerprint(&self) -> u64 {
+        0
+    }
+    fn snapshot_begin(&mut self) {}
+    fn snapshot_next(&mut self, _: &mut Vec<u8>) -> Captured {
+        Captured::End
+    }
+    fn snapshot_end(&mut self) {}
+    fn blank(&self) -> Self {
+        unreachable!()
+    }
+    fn restore(&mut self, _: &[u8]) -> bool {
+        false
+    }
+}
 
 struct Client {
     keys: (Vec<u8>, Vec<u8>),
@@ -25,27 +93,30 @@ struct Client {
 
 struct World {
     rng: ChaCha8Rng,
-    store: Store,
+    service: Changes,
     watches: Watches,
     clients: BTreeMap<Id, Client>,
-    log: Vec<Seen>,
     now: Time,
     counts: [usize; 4],
 }
 
-fn decode(payload: &[u8]) -> Vec<Seen> {
-    let event = |event: Event<'_>| (event.revision, event.pair.key.to_vec(), format!("{event:?}"));
-    List::new(payload).items().map(event).collect()
+fn decode(mut payload: &[u8]) -> Vec<Seen> {
+    let mut events = Vec::new();
+    while !payload.is_empty() {
+        let (event, rest) = postcard::take_from_bytes(payload).unwrap();
+        events.push(event);
+        payload = rest;
+    }
+    events
 }
 
 impl World {
     fn new(seed: u64) -> Self {
         World {
             rng: ChaCha8Rng::seed_from_u64(seed),
-            store: Store::default(),
+            service: Changes { history: Vec::new(), revision: Revision(1), oldest: Revision(0) },
             watches: Watches::default(),
             clients: BTreeMap::new(),
-            log: Vec::new(),
             now: Time(1),
             counts: [0; 4],
         }
@@ -62,28 +133,16 @@ impl World {
     fn write(&mut self) {
         let (one, other) = (self.key(), self.key());
         let value = vec![b'v'; self.draw(600) as usize];
-        let mut operations = vec![Operation::put(&one, &value)];
-        if one != other {
-            operations.push(if self.draw(2) == 0 { Operation::delete(&other) } else { Operation::put(&other, b"w") });
-        }
-        self.apply(&operations);
-        let mut events = Vec::new();
-        let from = self.log.last().map_or(Revision(0), |(revision, ..)| revision.next());
-        self.store.events(&Request::new(Keys::ALL).to_bytes(), from.into(), usize::MAX, &mut events);
-        self.log.extend(decode(&events));
-    }
-
-    fn apply(&mut self, operations: &[Operation<'_>]) {
-        let at = Applied { index: Index(1), position: 0, log_time: Time(1) };
-        self.store.apply(&at, &encode(operations).unwrap(), &mut Vec::new());
+        let second = (one != other).then(|| (other, vec![b'w']));
+        self.service.write([(one, value)].into_iter().chain(second));
     }
 
     fn watch(&mut self, tag: u64, from: Revision) {
         let (first, last) = (self.key(), self.key());
         let id = (ConnectionId(tag % 3), tag);
-        let request = Request::new(Keys::Between(&first, &last)).to_bytes();
+        let request = Bytes::from(vec![first[0], last[0]]);
         let credit = self.draw(2000) as u32;
-        self.watches.add(&self.store, id, &request, from, credit).unwrap();
+        self.watches.add(&self.service, id, &request, from, credit).unwrap();
         let is_slow = self.clients.iter().any(|(other, client)| other.0 == id.0 && client.is_slow);
         self.clients.insert(id, Client { keys: (first, last), next: from, is_slow });
     }
@@ -93,14 +152,14 @@ impl World {
         let (first, last) = &client.keys;
         let wanted =
             |(revision, key, _): &&Seen| (client.next..next).contains(revision) && (first..last).contains(&key);
-        self.log.iter().filter(wanted).cloned().collect()
+        self.service.history.iter().filter(wanted).cloned().collect()
     }
 
     fn serve(&mut self) {
         let mut out = Vec::new();
         self.now = self.now + Span::millis(300);
-        self.watches.tend(&self.store, self.now, true, Span::secs(1), &mut out);
-        self.watches.serve(&self.store, &mut out);
+        self.watches.tend(&self.service, self.now, true, Span::secs(1), &mut out);
+        self.watches.serve(&self.service, &mut out);
         for output in out {
             let Output::Reply { connection, response } = output else { panic!("{output:?}") };
             match response {
@@ -115,7 +174,7 @@ impl World {
                 }
                 ClientResponse::Refused { request: RequestKey::Tag(tag), refusal: Refusal::Compacted { oldest } } => {
                     let client = self.clients.remove(&(connection, tag)).unwrap();
-                    assert!(client.next < oldest && oldest == self.store.oldest());
+                    assert!(client.next < oldest && oldest == self.service.oldest());
                     self.counts[2] += 1;
                 }
                 other => panic!("{other}"),
@@ -127,13 +186,12 @@ impl World {
         match self.draw(20) {
             0..10 => self.write(),
             10 if self.clients.len() < 30 => {
-                let from = self.store.oldest().0 + self.draw(self.store.revision().0 - self.store.oldest().0 + 5);
+                let from = self.service.oldest().0 + self.draw(self.service.revision().0 - self.service.oldest().0 + 5);
                 self.watch(step, Revision(from));
             }
             11 if self.draw(10) == 0 => {
-                let oldest = self.store.oldest().0;
-                let revision = Revision(oldest + self.draw(self.store.revision().0 - oldest + 1));
-                self.apply(&[Operation::Compact { revision }]);
+                let oldest = self.service.oldest().0;
+                self.service.oldest = Revision(oldest + self.draw(self.service.revision().0 - oldest + 1));
             }
             12 if self.draw(10) == 0 => {
                 // A snapshot replaces the state by a later one.
@@ -160,7 +218,7 @@ impl World {
             }
             _ => self.serve(),
         }
-        self.watches.see_changes(&self.store);
+        self.watches.see_changes(&self.service);
     }
 }
 
@@ -193,14 +251,14 @@ fn every_watch_gets_each_event_once_in_order_and_whole_revisions() {
 #[test]
 fn equal_watches_share_the_bytes_of_their_events() {
     let mut world = World::new(1);
-    let request = Request::new(Keys::ALL).to_bytes();
+    let request = ALL;
     for tag in 0..3 {
-        world.watches.add(&world.store, (ConnectionId(tag), 0), &request, Revision(1), 1000).unwrap();
+        world.watches.add(&world.service, (ConnectionId(tag), 0), &request, Revision(1), 1000).unwrap();
     }
     world.write();
-    world.watches.see_changes(&world.store);
+    world.watches.see_changes(&world.service);
     let mut out = Vec::new();
-    world.watches.serve(&world.store, &mut out);
+    world.watches.serve(&world.service, &mut out);
     let payload = |output: &Output| match output {
         Output::Reply { response: ClientResponse::Events { payload, .. }, .. } => payload.as_ptr(),
         other => panic!("{other:?}"),
@@ -214,7 +272,7 @@ fn watches_end_when_no_leader_is_known_for_an_election_timeout() {
     let (mut world, timeout, mut out) = (World::new(1), Span::secs(1), Vec::new());
     world.watch(3, Revision(1));
     let mut tend = |at: u64, has_leader| {
-        world.watches.tend(&world.store, Time::ZERO + Span::millis(at), has_leader, timeout, &mut out);
+        world.watches.tend(&world.service, Time::ZERO + Span::millis(at), has_leader, timeout, &mut out);
         out.len()
     };
     assert_eq!([tend(0, false), tend(900, true), tend(1000, false), tend(1999, false)], [0; 4]);
@@ -226,15 +284,12 @@ fn watches_end_when_no_leader_is_known_for_an_election_timeout() {
 #[test]
 fn a_revision_that_fits_into_no_response_ends_its_watches() {
     let mut world = World::new(1);
-    let request = Request::new(Keys::ALL).to_bytes();
-    world.watches.add(&world.store, (ConnectionId(1), 7), &request, Revision(1), 1000).unwrap();
-    let value = vec![0; 1 << 20];
-    let keys: Vec<[u8; 1]> = (0..32).map(|key| [key]).collect();
-    let puts: Vec<_> = keys.iter().map(|key| Operation::put(key, &value)).collect();
-    world.apply(&puts);
-    world.watches.see_changes(&world.store);
+    let request = ALL;
+    world.watches.add(&world.service, (ConnectionId(1), 7), &request, Revision(1), 1000).unwrap();
+    world.service.write((0..32).map(|key| (vec![key], vec![0; 1 << 20])));
+    world.watches.see_changes(&world.service);
     let mut out = Vec::new();
-    world.watches.serve(&world.store, &mut out);
+    world.watches.serve(&world.service, &mut out);
     let [Output::Reply { response: ClientResponse::Refused { request, refusal }, .. }] = &out[..] else {
         panic!("{} outputs", out.len())
     };
@@ -245,20 +300,20 @@ fn a_revision_that_fits_into_no_response_ends_its_watches() {
 #[test]
 fn a_compaction_tells_clients_their_progress() {
     let (mut world, mut out) = (World::new(1), Vec::new());
-    let request = Request::new(Keys::One(b"quiet")).to_bytes();
+    let request = Bytes::from_static(b"xy");
     (0..20).for_each(|_| world.write());
-    let from = world.store.revision().next();
-    world.watches.add(&world.store, (ConnectionId(1), 7), &request, from, 1000).unwrap();
+    let from = world.service.revision().next();
+    world.watches.add(&world.service, (ConnectionId(1), 7), &request, from, 1000).unwrap();
     let mut responses = |world: &mut World, at| {
         out.clear();
-        world.watches.see_changes(&world.store);
-        world.watches.tend(&world.store, Time::ZERO + Span::secs(at), true, Span::secs(1), &mut out);
-        world.watches.serve(&world.store, &mut out);
+        world.watches.see_changes(&world.service);
+        world.watches.tend(&world.service, Time::ZERO + Span::secs(at), true, Span::secs(1), &mut out);
+        world.watches.serve(&world.service, &mut out);
         out.len()
     };
     assert_eq!(responses(&mut world, 10), 1, "the watch is open");
     (0..5).for_each(|_| world.write());
     assert_eq!(responses(&mut world, 20), 0, "there is much history before it");
-    world.apply(&[Operation::Compact { revision: world.store.revision() }]);
+    world.service.oldest = world.service.revision;
     assert_eq!(responses(&mut world, 30), 1, "after a reconnect, the old revision would be compacted");
 }

@@ -146,7 +146,7 @@ enum Tag {
 }
 
 /// What a part of a snapshot describes.
-pub(crate) enum Part<'a> {
+pub enum Part<'a> {
     /// A session, or one of its replies.
     Session,
     /// The service, which has written these bytes.
@@ -154,7 +154,8 @@ pub(crate) enum Part<'a> {
     Other,
 }
 
-pub(crate) fn classify(part: &[u8]) -> Part<'_> {
+/// Tells what a part after the head of a snapshot describes.
+pub fn classify(part: &[u8]) -> Part<'_> {
     match part.split_first() {
         Some((tag, _)) if *tag == Tag::Session as u8 || *tag == Tag::Reply as u8 => Part::Session,
         Some((tag, rest)) if *tag == Tag::Service as u8 => Part::Service(rest),

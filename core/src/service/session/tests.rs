@@ -4,12 +4,9 @@ use super::*;
 use crate::{
     batch::{BatchBuilder, Stamp},
     ids::{NodeId, View},
-    service::{
-        Objection, store,
-        store::{Operation, Store},
-    },
+    service::tape::Tape,
 };
-use alloc::{format, vec};
+use alloc::vec;
 use rand_chacha::{
     ChaCha8Rng,
     rand_core::{RngCore, SeedableRng},
@@ -17,57 +14,6 @@ use rand_chacha::{
 use xxhash_rust::xxh3::xxh3_64;
 
 const TTL: Span = Span(100);
-
-/// A service that records each execution. It appends the request to a journal and answers with the journal's length,
-/// padded to the length that the request's first byte asks for, in units of a hundred bytes.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-struct Tape(Vec<Vec<u8>>);
-
-impl Service for Tape {
-    fn apply(&mut self, _: &Applied, request: &[u8], reply: &mut Vec<u8>) {
-        let start = reply.len();
-        self.0.push(request.to_vec());
-        reply.extend_from_slice(&self.0.len().to_le_bytes());
-        let padding = request.first().map_or(0, |&units| usize::from(units) * 100);
-        reply.resize(start + 8 + padding, b'.');
-    }
-
-    fn revision(&self) -> Revision {
-        Revision(self.0.len() as u64)
-    }
-
-    fn abridge(&self, reply: &[u8], brief: &mut Vec<u8>) {
-        brief.extend_from_slice(&reply[..8]);
-    }
-
-    fn query(&self, _: &[u8], reply: &mut Vec<u8>) {
-        reply.extend_from_slice(&self.0.len().to_le_bytes());
-    }
-
-    fn check(&self, _: Access, _: &[u8]) -> Result<(), Objection> {
-        Ok(())
-    }
-
-    fn fingerprint(&self) -> u64 {
-        xxh3_64(&self.0.concat())
-    }
-
-    fn snapshot_begin(&mut self) {}
-
-    fn snapshot_next(&mut self, _: &mut Vec<u8>) -> Captured {
-        Captured::End
-    }
-
-    fn snapshot_end(&mut self) {}
-
-    fn blank(&self) -> Self {
-        Self::default()
-    }
-
-    fn restore(&mut self, _: &[u8]) -> bool {
-        false
-    }
-}
 
 /// A machine with its log, and its sessions by number.
 struct Log {
@@ -359,52 +305,6 @@ fn a_reply_without_room_is_delivered_once_and_then_in_its_brief_form() {
 }
 
 #[test]
-fn a_repeated_transaction_without_room_for_its_reply_is_done_and_tells_whether_its_conditions_held() {
-    let mut machine = Machine::new(Store::default(), TTL);
-    let (mut out, mut index) = (Vec::new(), Index(0));
-    let mut apply = |machine: &mut Machine<Store>, command: Command| {
-        index = index.next();
-        let mut batch = BatchBuilder::default();
-        batch.push(&command);
-        let mut answers = Vec::new();
-        machine.apply(index, &batch.finish(Stamp::of_nobody(Time(0))), &mut out, &mut answers);
-        answers.remove(0)
-    };
-    let Answer::Registered { session, .. } = apply(&mut machine, Command::Register) else { panic!("there is room") };
-    let request = |sequence, payload: &Bytes| {
-        let payload = payload.clone();
-        Command::Request { session, sequence: Sequence(sequence), acked: Sequence(0), payload }
-    };
-    let value = "v".repeat((1 << 20) - 100);
-    let put = store::text::parse_line(&format!("put long {value}")).unwrap().1;
-    apply(&mut machine, request(1, &put));
-    // Each reply has the value twice, and 32 of them fill the room of all sessions.
-    let read = "get long; get long";
-    let line =
-        |condition| store::text::parse_line(&format!("if {condition} then {read}; incr n else {read}")).unwrap().1;
-    let (held, failed) = (line("version(long) = 1"), line("version(long) = 0"));
-    for sequence in 2..40 {
-        let payload = if sequence % 2 == 0 { &held } else { &failed };
-        let Answer::Reply { revision, payload: reply, first: true } = apply(&mut machine, request(sequence, payload))
-        else {
-            panic!("it is executed")
-        };
-        let again = apply(&mut machine, request(sequence, payload));
-        let brief = store::Reply::Brief(store::Brief::Done { held: sequence % 2 == 0 });
-        let Answer::Reply { revision: revision_again, payload: reply_again, first: false } = again else {
-            panic!("{again:?}")
-        };
-        assert_eq!(revision_again, revision);
-        if sequence < 34 {
-            assert!(reply_again == reply, "{sequence}: there is room");
-        } else {
-            assert_eq!(store::Reply::decode(&reply_again), Ok(brief), "{sequence}");
-        }
-    }
-    assert_eq!(machine.service().get(b"n").unwrap().0, b"19", "each was executed once");
-}
-
-#[test]
 fn the_replies_of_one_batch_are_bounded() {
     let mut log = Log::new(60);
     let mut batch = BatchBuilder::default();
@@ -450,18 +350,8 @@ fn any_batch(rng: &mut ChaCha8Rng, sessions: &[SessionId], clock: &mut u64) -> B
             _ => {
                 let sequence = if kind == 5 { rng.next_u64() } else { u64::from(rng.next_u32() % 80) };
                 let acked = if kind == 6 { rng.next_u64() } else { sequence.saturating_sub(rng.next_u64() % 70) };
-                let key = [b'a' + (rng.next_u32() % 4) as u8];
-                let value = vec![b'v'; rng.next_u32() as usize % 60];
-                let list = Operation::Range(store::Range::new(store::Keys::ALL));
-                let put = Operation::put(&key, &value);
-                let operations = [[put, list], [Operation::delete(&key), Operation::count(store::Keys::ALL)]];
-                let payload = store::request::encode(&operations[rng.next_u32() as usize % 2][..1 + kind as usize % 2]);
-                Command::Request {
-                    session,
-                    sequence: Sequence(sequence),
-                    acked: Sequence(acked),
-                    payload: payload.unwrap(),
-                }
+                let payload = Bytes::copy_from_slice(&[kind as u8 % 2, rng.next_u32() as u8]);
+                Command::Request { session, sequence: Sequence(sequence), acked: Sequence(acked), payload }
             }
         });
     }
@@ -473,7 +363,7 @@ fn any_batch(rng: &mut ChaCha8Rng, sessions: &[SessionId], clock: &mut u64) -> B
 fn machines_fed_the_same_batches_are_equal_and_their_hash_is_that_of_their_state() {
     for seed in 0..20 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
-        let (mut one, mut other) = (Machine::new(Store::default(), TTL), Machine::new(Store::default(), TTL));
+        let (mut one, mut other) = (Machine::new(Tape::default(), TTL), Machine::new(Tape::default(), TTL));
         let (mut sessions, mut clock, mut hashes) = (vec![], 0, vec![]);
         for index in (1..=300).map(Index) {
             let batch = any_batch(&mut rng, &sessions, &mut clock);
@@ -483,7 +373,7 @@ fn machines_fed_the_same_batches_are_equal_and_their_hash_is_that_of_their_state
             let decoded = Batch::decode(Bytes::copy_from_slice(batch.bytes())).unwrap();
             other.apply(index, &decoded, &mut other_out, &mut other_answers);
             assert_eq!((&one, &out, &answers), (&other, &other_out, &other_answers));
-            let fingerprint = one.service().fingerprint_from_scratch();
+            let fingerprint = one.service().fingerprint();
             assert_eq!(one.state_hash(), one.state_hash_from_scratch(fingerprint));
             assert_eq!(one.state_hash(), other.state_hash());
             hashes.push(one.state_hash());

@@ -5,9 +5,9 @@ use bytes::Bytes;
 use iosdb_core::{
     ids::{Index, Sequence, SessionId},
     message::ClientRequest,
-    service::dummy::Dummy,
     time::Span,
 };
+use iosdb_store::dummy::Dummy;
 
 /// What explored members run.
 #[derive(Clone, Debug)]

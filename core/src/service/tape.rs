@@ -1,0 +1,57 @@
+//! A small service for tests.
+
+use super::{Access, Applied, Captured, Objection, Service};
+use crate::ids::Revision;
+use alloc::vec::Vec;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// A service that records each execution. It appends the request to a journal and answers with the journal's length,
+/// padded to the length that the request's first byte asks for, in units of a hundred bytes.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Tape(pub Vec<Vec<u8>>);
+
+impl Service for Tape {
+    fn apply(&mut self, _: &Applied, request: &[u8], reply: &mut Vec<u8>) {
+        let start = reply.len();
+        self.0.push(request.to_vec());
+        reply.extend_from_slice(&self.0.len().to_le_bytes());
+        let padding = request.first().map_or(0, |&units| usize::from(units) * 100);
+        reply.resize(start + 8 + padding, b'.');
+    }
+
+    fn revision(&self) -> Revision {
+        Revision(self.0.len() as u64)
+    }
+
+    fn abridge(&self, reply: &[u8], brief: &mut Vec<u8>) {
+        brief.extend_from_slice(&reply[..8]);
+    }
+
+    fn query(&self, _: &[u8], reply: &mut Vec<u8>) {
+        reply.extend_from_slice(&self.0.len().to_le_bytes());
+    }
+
+    fn check(&self, _: Access, _: &[u8]) -> Result<(), Objection> {
+        Ok(())
+    }
+
+    fn fingerprint(&self) -> u64 {
+        xxh3_64(&self.0.concat())
+    }
+
+    fn snapshot_begin(&mut self) {}
+
+    fn snapshot_next(&mut self, _: &mut Vec<u8>) -> Captured {
+        Captured::End
+    }
+
+    fn snapshot_end(&mut self) {}
+
+    fn blank(&self) -> Self {
+        Self::default()
+    }
+
+    fn restore(&mut self, _: &[u8]) -> bool {
+        false
+    }
+}

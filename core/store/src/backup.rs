@@ -1,0 +1,56 @@
+//! Reduces a snapshot to the current state, which is all that a restore uses.
+//!
+//! A snapshot also has the store's history and the kept replies of sessions. They may be far larger than the state, and
+//! hold values that were deleted on purpose.
+
+use crate::snapshot;
+use alloc::vec::Vec;
+use iosdb_core::service::{
+    session::{Part, classify},
+    snapshot::{BadSnapshot, PART_MAX},
+};
+
+/// Takes the stream of a [snapshot](iosdb_core::service::snapshot), and returns the parts that a
+/// backup has. It holds back one unfinished part at most.
+#[derive(Default, Debug)]
+pub struct BackupFilter {
+    /// Received bytes that do not form a whole part yet.
+    stream: Vec<u8>,
+    has_head: bool,
+    /// Whether the service is the store. Known from its first part.
+    is_store: Option<bool>,
+}
+
+impl BackupFilter {
+    /// Takes the next bytes of the snapshot, and returns the next ones of the backup.
+    pub fn take(&mut self, bytes: &[u8]) -> Result<Vec<u8>, BadSnapshot> {
+        self.stream.extend_from_slice(bytes);
+        let (mut kept, mut read) = (Vec::new(), 0);
+        while let Some((length, rest)) = self.stream[read..].split_first_chunk() {
+            let length = u32::from_le_bytes(*length) as usize;
+            if !(1..=PART_MAX).contains(&length) {
+                return Err(BadSnapshot);
+            }
+            let Some(part) = rest.get(..length) else { break };
+            let is_kept = !core::mem::replace(&mut self.has_head, true)
+                || match classify(part) {
+                    Part::Session => false,
+                    Part::Service(part) => {
+                        !(*self.is_store.get_or_insert(snapshot::is_head(part)) && snapshot::is_change(part))
+                    }
+                    Part::Other => true,
+                };
+            if is_kept {
+                kept.extend_from_slice(&self.stream[read..read + 4 + length]);
+            }
+            read += 4 + length;
+        }
+        self.stream.drain(..read);
+        Ok(kept)
+    }
+
+    /// Returns the end of the backup's stream: a part of length 0.
+    pub fn finish(self) -> Result<[u8; 4], BadSnapshot> {
+        if self.has_head && self.stream.is_empty() { Ok([0; 4]) } else { Err(BadSnapshot) }
+    }
+}

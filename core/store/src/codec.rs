@@ -1,0 +1,193 @@
+//! Decoding of untrusted bytes, and lists of encoded items.
+
+use alloc::vec::Vec;
+use core::{fmt, marker::PhantomData};
+use iosdb_core::service::word_bytes;
+
+/// The bytes left to decode. A length is used only if that many bytes are there.
+#[derive(Clone, Debug)]
+pub struct Cursor<'a> {
+    rest: &'a [u8],
+}
+
+impl<'a> Cursor<'a> {
+    pub fn new(bytes: &'a [u8]) -> Self {
+        Self { rest: bytes }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.rest.is_empty()
+    }
+
+    /// Takes all remaining bytes.
+    pub fn rest(&mut self) -> &'a [u8] {
+        core::mem::take(&mut self.rest)
+    }
+
+    #[inline]
+    pub fn u8(&mut self) -> Option<u8> {
+        self.array::<1>().map(|[byte]| byte)
+    }
+
+    #[inline]
+    pub fn u32(&mut self) -> Option<u32> {
+        self.array().map(u32::from_le_bytes)
+    }
+
+    #[inline]
+    pub fn u64(&mut self) -> Option<u64> {
+        self.array().map(u64::from_le_bytes)
+    }
+
+    /// Decodes a byte that must be 0 or 1.
+    pub fn flag(&mut self) -> Option<bool> {
+        match self.u8()? {
+            0 => Some(false),
+            1 => Some(true),
+            _ => None,
+        }
+    }
+
+    /// Decodes a length and that many bytes.
+    #[inline]
+    pub fn bytes(&mut self) -> Option<&'a [u8]> {
+        let length = self.u32()? as usize;
+        let (bytes, rest) = self.rest.split_at_checked(length)?;
+        self.rest = rest;
+        Some(bytes)
+    }
+
+    #[inline]
+    fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
+        let (array, rest) = self.rest.split_first_chunk()?;
+        self.rest = rest;
+        Some(*array)
+    }
+}
+
+/// Appends the length of `bytes`, and then `bytes`.
+pub fn push_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
+    let length = u32::try_from(bytes.len()).expect("keys, values and requests are bounded far below 4 GiB");
+    out.extend_from_slice(&length.to_le_bytes());
+    out.extend_from_slice(bytes);
+}
+
+/// Appends integers of 64 bits.
+pub fn push_words<const N: usize>(out: &mut Vec<u8>, words: [u64; N]) {
+    out.extend_from_slice(word_bytes(words).as_flattened());
+}
+
+/// A part of a request or reply that encodes and decodes itself. Decoding borrows keys and values.
+pub trait Item<'a>: Sized {
+    fn encode(&self, out: &mut Vec<u8>);
+
+    /// Returns `None` if the bytes are invalid.
+    fn decode(from: &mut Cursor<'a>) -> Option<Self>;
+}
+
+impl<'a> Item<'a> for &'a [u8] {
+    fn encode(&self, out: &mut Vec<u8>) {
+        push_bytes(out, self);
+    }
+
+    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
+        from.bytes()
+    }
+}
+
+/// A list of encoded items, decoded one by one. So a list inside of an item needs no allocation.
+pub struct List<'a, T> {
+    bytes: &'a [u8],
+    item: PhantomData<fn() -> T>,
+}
+
+impl<'a, T: Item<'a>> List<'a, T> {
+    /// The items in these bytes, which may be invalid: then the iterator returns `None` instead of an item.
+    pub fn new(bytes: &'a [u8]) -> Self {
+        Self { bytes, item: PhantomData }
+    }
+
+    pub fn bytes(self) -> &'a [u8] {
+        self.bytes
+    }
+
+    pub fn is_empty(self) -> bool {
+        self.bytes.is_empty()
+    }
+
+    /// Whether all items are valid.
+    pub fn is_valid(self) -> bool {
+        self.into_iter().all(|item| item.is_some())
+    }
+
+    /// The items of a list that is known to be valid.
+    pub fn items(self) -> impl Iterator<Item = T> + Clone {
+        self.into_iter().map(|item| item.expect("checked when the list was decoded"))
+    }
+}
+
+/// Encodes the items of a list.
+pub fn encode_list<'a, T: Item<'a>>(items: &[T]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    items.iter().for_each(|item| item.encode(&mut bytes));
+    bytes
+}
+
+/// The items of a list. An invalid item is the last one.
+pub struct Items<'a, T> {
+    cursor: Cursor<'a>,
+    item: PhantomData<fn() -> T>,
+}
+
+impl<'a, T: Item<'a>> Iterator for Items<'a, T> {
+    type Item = Option<T>;
+
+    #[inline]
+    fn next(&mut self) -> Option<Option<T>> {
+        if self.cursor.is_empty() {
+            return None;
+        }
+        let item = T::decode(&mut self.cursor);
+        if item.is_none() {
+            self.cursor.rest();
+        }
+        Some(item)
+    }
+}
+
+impl<T> Clone for Items<'_, T> {
+    fn clone(&self) -> Self {
+        Self { cursor: self.cursor.clone(), item: PhantomData }
+    }
+}
+
+impl<'a, T: Item<'a>> IntoIterator for List<'a, T> {
+    type Item = Option<T>;
+    type IntoIter = Items<'a, T>;
+
+    fn into_iter(self) -> Items<'a, T> {
+        Items { cursor: Cursor::new(self.bytes), item: PhantomData }
+    }
+}
+
+impl<T> Clone for List<'_, T> {
+    fn clone(&self) -> Self {
+        *self
+    }
+}
+
+impl<T> Copy for List<'_, T> {}
+
+impl<T> PartialEq for List<'_, T> {
+    fn eq(&self, other: &Self) -> bool {
+        self.bytes == other.bytes
+    }
+}
+
+impl<T> Eq for List<'_, T> {}
+
+impl<'a, T: Item<'a> + fmt::Debug> fmt::Debug for List<'a, T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.into_iter().map_while(|item| item)).finish()
+    }
+}

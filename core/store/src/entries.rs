@@ -1,0 +1,259 @@
+//! The store's entries: an ordered map, and a hash table of hints that finds most keys faster.
+//!
+//! Most of the cost of a put is the search for its key in the ordered map. So entries are stored in an array of their
+//! own, the map holds each entry's slot, and the *hints* remember in which slot a key was last found. Every slot stores
+//! its key, so a stale hint is detected, and the search falls back to the ordered map. Hints therefore affect only
+//! speed. They are never cleaned up, there may be fewer of them than keys, and no choice of keys makes a search slower
+//! than the map.
+
+use super::{Entry, key::Key};
+use alloc::{collections::BTreeMap, vec::Vec};
+use core::{hint, mem, ops::Bound};
+use iosdb_core::service::ANTICIPATED_MAX;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// Slots in one allocation, so that growing never moves more than this many entries.
+const PIECE: usize = 1 << 10;
+/// Hints in one bucket: half a cache line. There are at most half as many keys for each bucket, so that few buckets are
+/// full of other keys' hints.
+const SHARE: usize = 4;
+/// The initial number of buckets. For fewer keys the map is as fast.
+const SLOTS_MIN: usize = 16;
+/// Maximum number of buckets. With more keys than they can hold, the hints cover the keys that are written often.
+const SLOTS_MAX: usize = 1 << 19;
+
+/// An ordered map from keys to entries.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Entries {
+    /// The slot of each key's entry.
+    order: BTreeMap<Key, u32>,
+    /// The slots, without gaps: when an entry is removed, the last one moves into its slot.
+    places: Vec<Vec<(Key, Entry)>>,
+    /// The buckets: none, or a power of two. The low bits of a key's hash select its bucket, which keeps the hints
+    /// added last.
+    hints: Vec<[Hint; SHARE]>,
+}
+
+/// The slot in which a key was last found.
+#[derive(Clone, Copy, Debug, Default)]
+struct Hint {
+    /// Another part of the key's hash, so that few slots are visited in vain.
+    tag: u32,
+    place: u32,
+}
+
+/// The part of a hash that does not select the bucket.
+fn tag(hash: u64) -> u32 {
+    (hash >> 32) as u32
+}
+
+impl Entries {
+    pub fn len(&self) -> usize {
+        self.order.len()
+    }
+
+    pub fn get(&self, key: &[u8]) -> Option<&Entry> {
+        let place = self.hinted(key, xxh3_64(key)).or_else(|| self.search(&Key::new(key)))?;
+        Some(&self.places[place / PIECE][place % PIECE].1)
+    }
+
+    /// The stored key and its entry. `hash` is that of the key.
+    pub fn get_mut(&mut self, key: &[u8], hash: u64) -> Option<(&Key, &mut Entry)> {
+        let place = match self.hinted(key, hash) {
+            Some(place) => place,
+            None => self.search(&Key::new(key)).inspect(|place| self.hint(hash, *place))?,
+        };
+        let (key, entry) = &mut self.places[place / PIECE][place % PIECE];
+        Some((key, entry))
+    }
+
+    /// Prefetches the memory that changes of these keys will access. Each change would wait for several accesses one
+    /// after the other; here the accesses of all keys overlap. The results are not used, and `black_box` keeps the
+    /// compiler from removing the reads. `more` reads what a change of an entry accesses elsewhere.
+    pub fn anticipate<'k>(&self, keys: impl Iterator<Item = &'k [u8]>, more: impl Fn(&Entry) -> u32) {
+        let mut hashes = [0; ANTICIPATED_MAX];
+        let count = hashes.iter_mut().zip(keys).map(|(hash, key)| *hash = xxh3_64(key)).count();
+        let hashes = hashes[..count].iter();
+        let hints = hashes.clone().filter_map(|hash| self.hints.get(self.slot(*hash)));
+        hint::black_box(hints.fold(0, |seen, hints| seen ^ hints[0].place));
+        let entries = hashes.filter_map(|hash| Some(&self.at(self.hints_of(*hash).next()?)?.1));
+        hint::black_box(entries.clone().fold(0, |seen, entry| seen ^ entry.hash));
+        let value = |entry: &Entry| u32::from(entry.value.first().copied().unwrap_or(0));
+        hint::black_box(entries.fold(0, |seen, entry| seen ^ value(entry) ^ more(entry)));
+    }
+
+    /// Adds an entry for a key that must be absent. `hash` is that of the key.
+    pub fn insert(&mut self, key: Key, hash: u64, entry: Entry) {
+        let place = self.len();
+        if place >= self.hints.len().max(SLOTS_MIN) * SHARE / 2 && self.hints.len() < SLOTS_MAX {
+            self.more_hints();
+        }
+        self.hint(hash, place);
+        let before = self.order.insert(key.clone(), place as u32);
+        assert!(before.is_none(), "an existing entry is overwritten, not inserted again");
+        if place.is_multiple_of(PIECE) {
+            self.places.push(Vec::new());
+        }
+        self.places[place / PIECE].push((key, entry));
+    }
+
+    pub fn remove(&mut self, key: &Key) -> Option<Entry> {
+        let place = self.order.remove(key)? as usize;
+        let piece = self.places.last_mut().expect("there is an entry");
+        let mut removed = piece.pop().expect("no piece is empty");
+        if piece.is_empty() {
+            self.places.pop();
+        }
+        if place != self.len() {
+            *self.order.get_mut(&removed.0).expect("every entry has its key") = place as u32;
+            mem::swap(&mut self.places[place / PIECE][place % PIECE], &mut removed);
+        }
+        Some(removed.1)
+    }
+
+    /// All entries from `from` on, in order.
+    pub fn range<'e>(&'e self, from: Bound<&Key>) -> impl Iterator<Item = (&'e Key, &'e Entry)> + use<'e> {
+        let places = self.order.range((from, Bound::Unbounded)).map(|(_, place)| *place as usize);
+        places.map(|place| {
+            let (key, entry) = &self.places[place / PIECE][place % PIECE];
+            (key, entry)
+        })
+    }
+
+    pub fn last_key(&self) -> Option<&Key> {
+        self.order.last_key_value().map(|(key, _)| key)
+    }
+
+    fn search(&self, key: &Key) -> Option<usize> {
+        self.order.get(key).map(|place| *place as usize)
+    }
+
+    // ---- Hints.
+
+    /// The slot of a key, if a hint still names it.
+    fn hinted(&self, key: &[u8], hash: u64) -> Option<usize> {
+        let is_there = |place: &usize| self.at(*place).is_some_and(|(found, _)| found.as_slice() == key);
+        self.hints_of(hash).find(is_there)
+    }
+
+    /// The slots that hints name for keys with this hash.
+    fn hints_of(&self, hash: u64) -> impl Iterator<Item = usize> {
+        let hints = self.hints.get(self.slot(hash)).into_iter().flatten();
+        hints.filter(move |hint| hint.tag == tag(hash)).map(|hint| hint.place as usize)
+    }
+
+    fn at(&self, place: usize) -> Option<&(Key, Entry)> {
+        self.places.get(place / PIECE)?.get(place % PIECE)
+    }
+
+    fn hint(&mut self, hash: u64, place: usize) {
+        let slot = self.slot(hash);
+        if let Some(hints) = self.hints.get_mut(slot) {
+            hints.copy_within(..SHARE - 1, 1);
+            hints[0] = Hint { tag: tag(hash), place: place as u32 };
+        }
+    }
+
+    /// The bucket for keys with this hash. It may be out of range if there are no buckets.
+    fn slot(&self, hash: u64) -> usize {
+        hash as usize & self.hints.len().wrapping_sub(1)
+    }
+
+    /// Doubles the number of buckets. One more bit of the hash selects the bucket, so every hint is copied to both
+    /// candidates.
+    fn more_hints(&mut self) {
+        if self.hints.is_empty() {
+            self.hints.resize(SLOTS_MIN, Default::default());
+        }
+        self.hints.extend_from_within(..);
+    }
+}
+
+/// Equal if they have the same entries, in whatever slots.
+impl PartialEq for Entries {
+    fn eq(&self, other: &Self) -> bool {
+        self.range(Bound::Unbounded).eq(other.range(Bound::Unbounded))
+    }
+}
+
+impl Eq for Entries {}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Marks, Position};
+    use alloc::{boxed::Box, format, string::String};
+    use iosdb_core::ids::Revision;
+    use rand_chacha::{
+        ChaCha8Rng,
+        rand_core::{RngCore, SeedableRng},
+    };
+
+    fn entry(key: &str, version: u64) -> Entry {
+        let marks = Marks { created: Revision(1), modified: Revision(1), version, ..Marks::default() };
+        Entry::new(xxh3_64(key.as_bytes()), Box::from(version.to_le_bytes()), marks, Position::NONE)
+    }
+
+    /// Random insertions, changes and removals must have the same result as in a plain map.
+    #[test]
+    fn entries_are_found_as_in_an_ordered_map() {
+        let mut rng = ChaCha8Rng::seed_from_u64(1);
+        let mut entries = Entries::default();
+        let mut map: BTreeMap<String, u64> = BTreeMap::new();
+        let mut pieces = 0;
+        for version in 0..200_000 {
+            // First few keys, then more than fit into two allocations, then fewer again.
+            let among = [10, 5_000, 300][version as usize / 70_000];
+            let key = format!("key-{}", rng.next_u32() % among);
+            entries.anticipate([key.as_bytes(), b"never there"].into_iter().cycle().take(version as usize % 40), |_| 0);
+            match (rng.next_u32() % 4, entries.get_mut(key.as_bytes(), xxh3_64(key.as_bytes()))) {
+                (0, found) => {
+                    assert_eq!(found.is_some(), map.remove(&key).is_some());
+                    entries.remove(&Key::new(key.as_bytes()));
+                }
+                (_, Some((_, found))) => {
+                    assert_eq!(found.marks.version, map[&key]);
+                    *found = entry(&key, version);
+                    map.insert(key, version);
+                }
+                (_, None) => {
+                    entries.insert(Key::new(key.as_bytes()), xxh3_64(key.as_bytes()), entry(&key, version));
+                    assert!(map.insert(key, version).is_none());
+                }
+            }
+            assert_eq!(entries.len(), map.len());
+            pieces = pieces.max(entries.places.len());
+        }
+        assert!(map.len() > 200 && pieces > 2);
+        assert_eq!(
+            entries.places.iter().map(Vec::len).sum::<usize>(),
+            map.len(),
+            "removed entries leave nothing behind"
+        );
+        let held = |(key, entry): (&Key, &Entry)| (key.as_slice().to_vec(), entry.marks.version);
+        let expected: Vec<_> = map.iter().map(|(key, version)| (key.clone().into_bytes(), *version)).collect();
+        assert_eq!(entries.range(Bound::Unbounded).map(held).collect::<Vec<_>>(), expected);
+        assert!(expected.iter().all(|(key, version)| entries.get(key).unwrap().marks.version == *version));
+        assert_eq!(entries.last_key().unwrap().as_slice(), expected.last().unwrap().0);
+    }
+
+    #[test]
+    fn keys_that_share_a_hint_are_found_all_the_same() {
+        let mut entries = Entries::default();
+        let keys: Vec<String> = (0..1000).map(|key| format!("{key}")).collect();
+        for key in &keys {
+            entries.insert(Key::new(key.as_bytes()), xxh3_64(key.as_bytes()), entry(key, 7));
+        }
+        let hinted = |entries: &Entries| {
+            keys.iter().filter(|key| entries.hinted(key.as_bytes(), xxh3_64(key.as_bytes())).is_some()).count()
+        };
+        assert!(hinted(&entries) > 850, "most: {}", hinted(&entries));
+        entries.hints.truncate(1);
+        assert!(hinted(&entries) <= SHARE);
+        for key in &keys {
+            assert_eq!(entries.get_mut(key.as_bytes(), xxh3_64(key.as_bytes())).unwrap().1.marks.version, 7);
+            assert!(entries.hinted(key.as_bytes(), xxh3_64(key.as_bytes())).is_some(), "now it is the latest");
+        }
+        assert_eq!(hinted(&entries), SHARE);
+    }
+}

@@ -1,0 +1,316 @@
+//! Execution of requests that write. A request takes effect as a whole: if one of its operations fails, the changes of
+//! those before it are taken back from the history.
+
+use super::{
+    ALARMS_MAX, Alarm, Attach, Entry, Keys, LeaseId, List, Marks, Operation, Problem, Put, Revision, Store,
+    history::Position,
+    key::Key,
+    leases::{TTL_MAX, TTL_MIN, Term},
+    read::Need,
+    reply::Writer,
+    request::RAISED_MAX,
+    watch::deletion_bytes,
+};
+use alloc::{boxed::Box, format, string::ToString, vec::Vec};
+use core::mem;
+use iosdb_core::{service::Applied, time::Span};
+use xxhash_rust::xxh3::xxh3_64;
+
+/// Before each batch, leases that are over end until this many keys are deleted. The last one may exceed it. The rest
+/// ends before the next batches, so that no batch waits for long.
+const ENDED_KEYS_MAX: usize = 10_000;
+
+/// A request that is being executed.
+struct Execution<'a> {
+    at: &'a Applied,
+    /// The revision of its changes.
+    revision: Revision,
+    /// Operations executed so far.
+    operations: u32,
+    may_rewrite: bool,
+}
+
+impl Store {
+    pub(super) fn execute(&mut self, at: &Applied, request: &[u8], reply: &mut Vec<u8>) {
+        let start = self.history.end();
+        let mut execution =
+            Execution { at, revision: Revision(self.revision.0 + 1), operations: 0, may_rewrite: false };
+        let mut writer = Writer::new(reply);
+        let result = self.run(&mut execution, List::new(request), &mut writer);
+        if let Err(problem) = result {
+            self.undo(start);
+            writer.refuse(&problem);
+        }
+        self.end_changes(start, execution.revision);
+    }
+
+    /// Counts the revision if anything has changed since `start`.
+    fn end_changes(&mut self, start: Position, revision: Revision) {
+        if self.history.end() != start {
+            self.revision = revision;
+            self.history.trim(self.history_bytes, revision);
+        }
+    }
+
+    fn run(
+        &mut self,
+        execution: &mut Execution<'_>,
+        operations: List<'_, Operation<'_>>,
+        writer: &mut Writer<'_>,
+    ) -> Result<(), Problem> {
+        for operation in operations {
+            execution.operations += 1;
+            match operation.ok_or(Problem::Malformed)? {
+                Operation::Put(put) => self.put(execution, put, writer)?,
+                Operation::If { compares, then, otherwise } => {
+                    let held = self.hold(compares, writer)?;
+                    let branch = if held { then } else { otherwise };
+                    writer.branch(held, |writer| self.run(execution, branch, writer))?;
+                }
+                Operation::Delete { keys, limit, previous } => {
+                    self.delete(execution, keys, limit, previous, writer)?;
+                }
+                Operation::Increment { key, by } => self.increment(execution, key, by, writer)?,
+                Operation::PutSequential { prefix, value, lease } => {
+                    let name = format!("{:016x}{:04x}", execution.revision.0, execution.operations);
+                    let key = [prefix, name.as_bytes()].concat();
+                    self.write(execution, &key, value, Attach::To(lease))?;
+                    writer.named(&key);
+                }
+                Operation::Grant { lease, ttl } => self.grant(execution, lease, ttl, writer)?,
+                Operation::Refresh { leases } => {
+                    let log_time = self.log_time;
+                    let refresh = |lease| self.leases.refresh(lease, log_time).unwrap_or(Span::ZERO);
+                    writer.refreshed(leases.into_iter().flatten().map(refresh));
+                }
+                Operation::Revoke { lease } => {
+                    self.leases.term(lease, self.log_time).ok_or(Problem::NoLease(lease))?;
+                    self.end_lease(lease, execution.revision);
+                    writer.done();
+                }
+                Operation::Compact { revision } => {
+                    if revision > self.revision {
+                        return Err(Problem::Future(self.revision));
+                    }
+                    if revision <= self.history.compacted() {
+                        return Err(Problem::Compacted(self.history.compacted()));
+                    }
+                    self.history.compact(revision);
+                    writer.done();
+                }
+                Operation::Raise { revision } if revision > RAISED_MAX => return Err(Problem::Malformed),
+                Operation::Raise { revision } => {
+                    self.revision = self.revision.max(revision);
+                    writer.done();
+                }
+                Operation::AllowRewrites => {
+                    execution.may_rewrite = true;
+                    writer.done();
+                }
+                Operation::Alarm { alarm, is_active } => {
+                    self.set_alarm(alarm, is_active).ok_or(Problem::TooLarge)?;
+                    writer.done();
+                }
+                read => self.read(read, Need::All, writer)?,
+            }
+        }
+        Ok(())
+    }
+
+    fn put(&mut self, execution: &Execution<'_>, put: Put<'_>, writer: &mut Writer<'_>) -> Result<(), Problem> {
+        let Put { key, value, lease, previous } = put;
+        if let Some(value) = value
+            && !previous
+        {
+            self.write(execution, key, value, lease)?;
+            return writer.written(None);
+        }
+        let before = self.entries.get(key).cloned();
+        let kept = match (value, &before) {
+            (Some(value), _) => value,
+            (None, Some(entry)) => {
+                writer.take_room(entry.value.len())?;
+                &*entry.value
+            }
+            (None, None) => return Err(Problem::Missing(Box::from(key))),
+        };
+        self.write(execution, key, kept, lease)?;
+        writer.written(before.as_ref().filter(|_| previous).map(|entry| entry.pair(key)))
+    }
+
+    /// Writes the value of a key, and records the change.
+    fn write(&mut self, execution: &Execution<'_>, key: &[u8], value: &[u8], lease: Attach) -> Result<(), Problem> {
+        let modified = execution.revision;
+        let change = self.history.end();
+        if let Attach::To(lease) = lease
+            && lease != LeaseId::NONE
+        {
+            self.leases.term(lease, self.log_time).ok_or(Problem::NoLease(lease))?;
+            if !self.leases.has_room(lease, key) {
+                return Err(Problem::TooLarge);
+            }
+        }
+        let key_hash = xxh3_64(key);
+        let Some((stored, entry)) = self.entries.get_mut(key, key_hash) else {
+            let key = Key::new(key);
+            if self.history.deleted_at(&key) == Some(modified) && !execution.may_rewrite {
+                return Err(Problem::Twice(Box::from(key.as_slice())));
+            }
+            let Attach::To(lease) = lease else { return Err(Problem::Missing(Box::from(key.as_slice()))) };
+            let marks = Marks { created: modified, modified, version: 1, lease };
+            self.create(key.clone(), key_hash, Entry::new(key_hash, Box::from(value), marks, change));
+            self.history.push(modified, key, None, false);
+            return Ok(());
+        };
+        if entry.marks.modified == modified && !execution.may_rewrite {
+            return Err(Problem::Twice(Box::from(key)));
+        }
+        // The same as `replace`, without another search for the key.
+        let key = stored.clone();
+        if let Some(taking) = &mut self.taking {
+            taking.entries.keep(&key, || Some(entry.clone()));
+        }
+        let lease = if let Attach::To(lease) = lease { lease } else { entry.marks.lease };
+        let marks = Marks { modified, version: entry.marks.version + 1, lease, ..entry.marks };
+        let before = mem::replace(entry, Entry::new(key_hash, Box::from(value), marks, change));
+        self.sum = self.sum.wrapping_add(entry.hash);
+        self.bytes += entry.weight(&key);
+        self.reserved_bytes += entry.reserved_weight(&key);
+        self.forget(&key, &before, lease);
+        self.history.push(modified, key, Some(before), false);
+        Ok(())
+    }
+
+    fn delete(
+        &mut self,
+        execution: &Execution<'_>,
+        keys: Keys<'_>,
+        limit: u32,
+        previous: bool,
+        writer: &mut Writer<'_>,
+    ) -> Result<(), Problem> {
+        let mut deleted = Vec::new();
+        let mut next = None;
+        for (key, entry) in self.entries_at(keys, Revision(u64::MAX)) {
+            if entry.is_some_and(|entry| entry.marks.modified == execution.revision) && !execution.may_rewrite {
+                return Err(Problem::Twice(Box::from(key.as_slice())));
+            }
+            if deleted.len() == limit as usize {
+                next = Some(key.clone());
+                break;
+            }
+            writer.visit()?;
+            writer.delete(deletion_bytes(key.as_slice()))?;
+            deleted.push(key.clone());
+        }
+        let mut pairs = writer.pairs(true);
+        for key in deleted {
+            let entry = self.remove(&key).expect("it was found above");
+            let mut told = Ok(());
+            if previous {
+                told = pairs.push(entry.pair(key.as_slice()));
+            } else {
+                pairs.count_many(1);
+            }
+            self.history.push(execution.revision, key, Some(entry), true);
+            told?;
+        }
+        pairs.end(next.is_some(), next.as_ref().map_or(b"", Key::as_slice));
+        Ok(())
+    }
+
+    fn increment(
+        &mut self,
+        execution: &Execution<'_>,
+        key: &[u8],
+        by: i64,
+        writer: &mut Writer<'_>,
+    ) -> Result<(), Problem> {
+        let (number, lease) = match self.entries.get(key) {
+            None => (0, Attach::To(LeaseId::NONE)),
+            Some(entry) => {
+                let text = str::from_utf8(&entry.value).ok();
+                let number = text.and_then(|text| text.parse::<i64>().ok());
+                (number.ok_or_else(|| Problem::NotANumber(Box::from(key)))?, Attach::Keep)
+            }
+        };
+        let sum = number.checked_add(by).ok_or_else(|| Problem::Overflow(Box::from(key)))?;
+        self.write(execution, key, sum.to_string().as_bytes(), lease)?;
+        writer.number(sum);
+        Ok(())
+    }
+
+    /// Takes back all changes from this position on.
+    fn undo(&mut self, start: Position) {
+        while self.history.end() != start {
+            let change = self.history.pop();
+            match change.before {
+                Some(entry) => drop(self.replace(&change.key, entry)),
+                None => drop(self.remove(&change.key)),
+            }
+        }
+    }
+
+    /// Raises or clears an alarm. Returns `None` if there would be too many.
+    pub(super) fn set_alarm(&mut self, alarm: Alarm, is_active: bool) -> Option<()> {
+        self.alarms.remove(&alarm);
+        if is_active {
+            (self.alarms.len() < ALARMS_MAX).then(|| self.alarms.insert(alarm))?;
+        }
+        Some(())
+    }
+
+    // ---- Leases.
+
+    fn grant(
+        &mut self,
+        execution: &Execution<'_>,
+        lease: LeaseId,
+        ttl: Span,
+        writer: &mut Writer<'_>,
+    ) -> Result<(), Problem> {
+        if self.leases.exists(lease) {
+            return Err(Problem::LeaseExists(lease));
+        }
+        let ttl = ttl.clamp(TTL_MIN, TTL_MAX);
+        let lease = if lease == LeaseId::NONE { self.new_lease(execution.at) } else { lease };
+        self.leases.grant(lease, Term { ttl, end: self.log_time + ttl });
+        writer.granted(lease, ttl);
+        Ok(())
+    }
+
+    /// A new lease id, made of the position of its grant in the log, or counted in a restored cluster. Only a client
+    /// that chooses ids itself can have used it.
+    fn new_lease(&mut self, at: &Applied) -> LeaseId {
+        if self.leases.counter > 0 {
+            return self.leases.next_counted();
+        }
+        let first = at.index.0 << 16 | u64::from(at.position & 0xffff);
+        // More than 65536 grants in one batch share their numbers with those of the next index.
+        (first..).map(LeaseId).find(|lease| !self.leases.exists(*lease)).expect("there are fewer leases than numbers")
+    }
+
+    /// Ends the leases whose time is over.
+    pub(super) fn end_leases(&mut self) {
+        let mut keys = 0;
+        while keys < ENDED_KEYS_MAX
+            && let Some(lease) = self.leases.overdue(self.log_time)
+        {
+            let start = self.history.end();
+            let revision = Revision(self.revision.0 + 1);
+            keys += 1 + self.end_lease(lease, revision);
+            self.end_changes(start, revision);
+        }
+    }
+
+    /// Removes a lease and deletes its keys. Returns their number.
+    fn end_lease(&mut self, lease: LeaseId, revision: Revision) -> usize {
+        let keys = self.leases.end(lease).unwrap_or_default();
+        let count = keys.len();
+        for key in keys {
+            let entry = self.remove(&key).expect("a key of a lease exists");
+            self.history.push(revision, key, Some(entry), true);
+        }
+        count
+    }
+}

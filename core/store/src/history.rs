@@ -1,0 +1,380 @@
+//! The store's history: all changes since the last compaction, in order.
+//!
+//! A change holds the entry that it replaced, so the history needs memory only for values that are no longer current.
+//! The changes of one key are linked in both directions. Therefore the new entry of a change is found at the key's next
+//! change, or in the store; and the entry that a key had at an earlier revision is found by going back from its latest
+//! change.
+
+use super::{Entry, key::Key};
+use alloc::{
+    collections::{BTreeMap, VecDeque},
+    vec::Vec,
+};
+use core::ops::{Bound, Range};
+use iosdb_core::{ids::Revision, service::hash_words};
+use xxhash_rust::xxh3::xxh3_64;
+
+/// Changes in one allocation, which is made at its final size.
+const PIECE: u64 = 1 << 7;
+/// Most changes that are retained, so that the distance between two of them has 32 bits.
+const CHANGES_MAX: u64 = u32::MAX as u64;
+/// Bytes that each change counts for, besides its key and the replaced value. Close to its real size, and part of the
+/// replicated behaviour: it decides when the history is compacted.
+const CHANGE_BYTES: u64 = 160;
+/// Links to earlier changes skip this many changes of the same key at most.
+const STRIDE: u32 = 1 << 10;
+
+/// The position of a change, counted from the first change of the store.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) struct Position(pub u64);
+
+impl Position {
+    pub const NONE: Position = Position(u64::MAX);
+
+    fn back(self, distance: u32) -> Option<Self> {
+        if distance == 0 { None } else { self.0.checked_sub(u64::from(distance)).map(Position) }
+    }
+}
+
+/// One write or deletion of a key.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Change {
+    pub revision: Revision,
+    pub key: Key,
+    /// The entry that was replaced or deleted.
+    pub before: Option<Entry>,
+    /// Whether the key does not exist after it.
+    pub deletes: bool,
+}
+
+impl Change {
+    fn weight(&self) -> u64 {
+        let before = self.before.as_ref().map_or(0, |entry| entry.value.len());
+        CHANGE_BYTES + (self.key.as_slice().len() + before) as u64
+    }
+
+    fn hash(&self, position: u64) -> u64 {
+        // The hash of an entry covers its key.
+        let before = self.before.as_ref().map_or_else(|| xxh3_64(self.key.as_slice()), |entry| entry.hash);
+        hash_words([position, self.revision.0 << 1 | u64::from(self.deletes), before])
+    }
+}
+
+/// The distances from a change to others of the same key; 0 if there is none.
+#[derive(Clone, Copy, Debug, Default)]
+struct Links {
+    next: u32,
+    previous: u32,
+    /// Distance to the change of this key that is `steps` changes older. It makes reads of old revisions of a busy key
+    /// quick.
+    far: u32,
+    steps: u32,
+}
+
+/// Neighbouring changes. Their links are apart from them, because each write reads and changes the links of an earlier
+/// one: those of many keys' latest changes fit into the processor's cache, the changes do not.
+#[derive(Clone, Debug)]
+struct Piece {
+    /// `None` is no longer needed.
+    changes: Vec<Option<Change>>,
+    links: Vec<Links>,
+}
+
+/// - Changes `first..end` are retained, at revisions from `compacted` on.
+/// - `fingerprint` is the sum of their hashes, `bytes` the sum of their weights.
+/// - `absent` has the keys that do not exist and have a retained change, with their latest one.
+#[derive(Clone, Debug)]
+pub(super) struct History {
+    /// The changes from piece `base` on, each at its position modulo [`PIECE`].
+    pieces: VecDeque<Piece>,
+    base: u64,
+    first: u64,
+    end: u64,
+    compacted: Revision,
+    absent: BTreeMap<Key, Position>,
+    bytes: u64,
+    fingerprint: u64,
+    /// Changes from here on stay in memory for a snapshot in progress, even if they are compacted.
+    pinned: Option<u64>,
+    /// Changes before this one have been freed.
+    freed: u64,
+}
+
+/// The state of a key after a change.
+pub(super) enum After<'a> {
+    /// The key exists as it is in the store.
+    Current,
+    /// The key had this entry.
+    Replaced(&'a Entry),
+    Absent,
+}
+
+/// Equal if the same changes are retained, whatever else is still in memory. Links may differ: those to compacted
+/// changes are not restored from a snapshot.
+impl PartialEq for History {
+    fn eq(&self, other: &Self) -> bool {
+        (self.first, self.end, self.compacted) == (other.first, other.end, other.compacted)
+            && self.absent == other.absent
+            && self.range(self.first()..self.end()).eq(other.range(other.first()..other.end()))
+    }
+}
+
+impl Eq for History {}
+
+impl Default for History {
+    fn default() -> Self {
+        Self::new(Position(0), Revision(0))
+    }
+}
+
+impl History {
+    /// An empty history. Its first change gets this position, and nothing is known of revisions before `compacted`.
+    pub fn new(Position(first): Position, compacted: Revision) -> Self {
+        Self {
+            pieces: VecDeque::new(),
+            base: first / PIECE,
+            first,
+            end: first,
+            compacted,
+            absent: BTreeMap::new(),
+            bytes: 0,
+            fingerprint: 0,
+            pinned: None,
+            freed: first,
+        }
+    }
+
+    pub fn first(&self) -> Position {
+        Position(self.first)
+    }
+
+    /// The position of the next change.
+    pub fn end(&self) -> Position {
+        Position(self.end)
+    }
+
+    /// The oldest revision that can be read and watched.
+    pub fn compacted(&self) -> Revision {
+        self.compacted
+    }
+
+    /// The revision of the latest change.
+    pub fn latest(&self) -> Revision {
+        let last = self.end.checked_sub(1).and_then(|last| self.get(Position(last)));
+        last.map_or(Revision(0), |change| change.revision)
+    }
+
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    pub fn fingerprint(&self) -> u64 {
+        hash_words([self.fingerprint, self.end, self.compacted.0])
+    }
+
+    /// A retained change.
+    pub fn get(&self, position: Position) -> Option<&Change> {
+        if position.0 < self.first { None } else { self.in_memory(position) }
+    }
+
+    /// The position of the first retained change at this revision or later.
+    pub fn first_at(&self, revision: Revision) -> Position {
+        let (mut low, mut high) = (self.first, self.end);
+        while low < high {
+            let middle = low + (high - low) / 2;
+            if self.get(Position(middle)).expect("it is retained").revision < revision {
+                low = middle + 1;
+            } else {
+                high = middle;
+            }
+        }
+        Position(low)
+    }
+
+    /// These changes with their positions, as long as they are in memory.
+    pub fn range(&self, positions: Range<Position>) -> impl Iterator<Item = (Position, &Change)> {
+        let positions = (positions.start.0..positions.end.0).map(Position);
+        positions.map_while(|position| Some((position, self.in_memory(position)?)))
+    }
+
+    fn in_memory(&self, Position(position): Position) -> Option<&Change> {
+        let piece = (position / PIECE).checked_sub(self.base)?;
+        self.pieces.get(piece as usize)?.changes.get((position % PIECE) as usize)?.as_ref()
+    }
+
+    /// The links of a change between `first` and `end`.
+    fn links(&self, Position(position): Position) -> &Links {
+        &self.pieces[(position / PIECE - self.base) as usize].links[(position % PIECE) as usize]
+    }
+
+    fn links_mut(&mut self, Position(position): Position) -> &mut Links {
+        &mut self.pieces[(position / PIECE - self.base) as usize].links[(position % PIECE) as usize]
+    }
+
+    /// Reads the memory that the next change of a key accesses, given the key's latest change.
+    pub fn anticipate(&self, latest: Position) -> u32 {
+        if (self.first..self.end).contains(&latest.0) { self.links(latest).next } else { 0 }
+    }
+
+    /// The keys from `from` on that do not exist and have a retained change, with the latest one.
+    pub fn absent<'h>(&'h self, from: Bound<&Key>) -> impl Iterator<Item = (&'h Key, Position)> + use<'h> {
+        self.absent.range((from, Bound::Unbounded)).map(|(key, position)| (key, *position))
+    }
+
+    /// The revision at which a key was deleted, if that is retained and the key does not exist.
+    pub fn deleted_at(&self, key: &Key) -> Option<Revision> {
+        self.absent.get(key).and_then(|position| Some(self.get(*position)?.revision))
+    }
+
+    /// Adds a change. `before` is the entry that it replaced.
+    pub fn push(&mut self, revision: Revision, key: Key, before: Option<Entry>, deletes: bool) {
+        let previous = match &before {
+            Some(entry) => entry.change,
+            None => self.absent.remove(&key).unwrap_or(Position::NONE),
+        };
+        if deletes {
+            self.absent.insert(key.clone(), self.end());
+        }
+        let links = self.link(previous);
+        let change = Change { revision, key, before, deletes };
+        self.bytes += change.weight();
+        self.fingerprint = self.fingerprint.wrapping_add(change.hash(self.end));
+        if self.pieces.len() as u64 + self.base <= self.end / PIECE {
+            // A restored history begins within a piece.
+            let (skipped, length) = ((self.end % PIECE) as usize, PIECE as usize);
+            let mut piece = Piece { changes: Vec::with_capacity(length), links: Vec::with_capacity(length) };
+            piece.changes.resize(skipped, None);
+            piece.links.resize(skipped, Links::default());
+            self.pieces.push_back(piece);
+        }
+        let piece = self.pieces.back_mut().expect("there is the piece of this position");
+        piece.changes.push(Some(change));
+        piece.links.push(links);
+        self.end += 1;
+    }
+
+    /// Adds a change from a snapshot. Returns false if it cannot follow the changes before it.
+    pub fn restore(&mut self, revision: Revision, key: Key, before: Option<Entry>, deletes: bool) -> bool {
+        if revision < self.latest().max(self.compacted) {
+            return false;
+        }
+        self.push(revision, key, before, deletes);
+        true
+    }
+
+    /// Links the previous change of a key to the one that is about to be added, and returns the links of the latter.
+    fn link(&mut self, previous: Position) -> Links {
+        if !(self.first..self.end).contains(&previous.0) {
+            return Links::default();
+        }
+        let distance = (self.end - previous.0) as u32;
+        let earlier = self.links_mut(previous);
+        earlier.next = distance;
+        let further = if earlier.far != 0 && earlier.steps < STRIDE { earlier.far.checked_add(distance) } else { None };
+        let (far, steps) = further.map_or((distance, 1), |far| (far, earlier.steps + 1));
+        Links { next: 0, previous: distance, far, steps }
+    }
+
+    /// Removes the latest change.
+    pub fn pop(&mut self) -> Change {
+        let piece = self.pieces.back_mut().expect("there is a change");
+        let change = piece.changes.pop().flatten().expect("there is a change");
+        let links = piece.links.pop().expect("each change has links");
+        if piece.changes.is_empty() {
+            self.pieces.pop_back();
+        }
+        self.end -= 1;
+        self.bytes -= change.weight();
+        self.fingerprint = self.fingerprint.wrapping_sub(change.hash(self.end));
+        if change.deletes {
+            self.absent.remove(&change.key);
+        }
+        if let Some(previous) = self.end().back(links.previous).filter(|previous| previous.0 >= self.first) {
+            self.links_mut(previous).next = 0;
+            if change.before.is_none() {
+                self.absent.insert(change.key.clone(), previous);
+            }
+        }
+        change
+    }
+
+    /// The first change of a key after `revision`, if there is one. `latest` is the key's latest change.
+    pub fn first_after(&self, revision: Revision, latest: Position) -> Option<&Change> {
+        let later = |position| self.get(position).filter(|change| change.revision > revision);
+        let (mut position, mut change) = (latest, later(latest)?);
+        loop {
+            let Links { previous, far, .. } = *self.links(position);
+            let earlier = |distance| position.back(distance).and_then(|earlier| Some((earlier, later(earlier)?)));
+            match earlier(far).or_else(|| earlier(previous)) {
+                Some(earlier) => (position, change) = earlier,
+                None => return Some(change),
+            }
+        }
+    }
+
+    /// The state of its key after a retained change.
+    pub fn after(&self, position: Position, change: &Change) -> After<'_> {
+        let next = self.links(position).next;
+        match self.get(Position(position.0 + u64::from(next))).map(|next| &next.before) {
+            _ if change.deletes => After::Absent,
+            Some(Some(entry)) if next != 0 => After::Replaced(entry),
+            _ => After::Current,
+        }
+    }
+
+    // ---- Compaction.
+
+    /// Forgets the changes before this revision.
+    pub fn compact(&mut self, revision: Revision) {
+        while self.get(self.first()).is_some_and(|change| change.revision < revision) {
+            self.forget_first();
+        }
+        self.compacted = revision;
+    }
+
+    /// Forgets the oldest revisions until the history takes at most this many bytes. The latest revision stays.
+    pub fn trim(&mut self, bytes: u64, latest: Revision) {
+        while (self.bytes > bytes || self.end - self.first > CHANGES_MAX)
+            && let Some(Change { revision, .. }) = self.get(self.first())
+            && *revision < latest
+        {
+            self.compact(Revision(revision.0 + 1));
+        }
+    }
+
+    fn forget_first(&mut self) {
+        let change = self.get(self.first()).expect("there is a change");
+        let (weight, hash) = (change.weight(), change.hash(self.first));
+        if change.deletes && self.links(self.first()).next == 0 {
+            let key = change.key.clone();
+            self.absent.remove(&key);
+        }
+        self.bytes -= weight;
+        self.fingerprint = self.fingerprint.wrapping_sub(hash);
+        self.first += 1;
+        self.free();
+    }
+
+    /// Keeps the retained changes in memory until [`History::unpin`].
+    pub fn pin(&mut self) {
+        self.unpin();
+        self.pinned = Some(self.first);
+    }
+
+    pub fn unpin(&mut self) {
+        self.pinned = None;
+        self.free();
+    }
+
+    fn free(&mut self) {
+        while self.freed < self.pinned.unwrap_or(self.first) {
+            let place = (self.freed % PIECE) as usize;
+            self.pieces[0].changes[place] = None;
+            self.freed += 1;
+            if self.freed.is_multiple_of(PIECE) {
+                self.pieces.pop_front();
+                self.base += 1;
+            }
+        }
+    }
+}

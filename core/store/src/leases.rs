@@ -1,0 +1,206 @@
+//! Leases: each is a time to live for the keys attached to it.
+//!
+//! All times are log time. So replicas agree on when a lease ends, an election consumes none of it, and a leader that
+//! was paused ends nothing when it comes back.
+
+use super::{
+    key::Key,
+    watch::{DELETIONS_MAX, deletion_bytes},
+};
+use alloc::collections::{BTreeMap, BTreeSet};
+use core::ops::Bound;
+use iosdb_core::{
+    ids::LeaseId,
+    service::{
+        capture::{Capture, Captured},
+        hash_words,
+    },
+    time::{Span, Time},
+};
+
+/// The shortest time to live. A client needs some time to refresh a lease.
+pub const TTL_MIN: Span = Span::millis(100);
+/// The longest time to live, a hundred years. It keeps sums of times within 64 bits.
+pub const TTL_MAX: Span = Span::secs(100 * 365 * 24 * 3600);
+
+/// Approximate memory of a lease without keys.
+pub(super) const LEASE_BYTES: u64 = 150;
+
+/// The times of a lease.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Term {
+    pub ttl: Span,
+    /// The lease ends when log time reaches this.
+    pub end: Time,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+struct Lease {
+    term: Term,
+    keys: BTreeSet<Key>,
+    /// Bytes of events when it ends. Then all its keys are deleted at one revision.
+    deletion_bytes: usize,
+}
+
+/// All leases.
+///
+/// - `ends` has each lease once, at the end of its term.
+/// - `fingerprint` is the sum of the leases' hashes.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(super) struct Leases {
+    leases: BTreeMap<LeaseId, Lease>,
+    ends: BTreeSet<(Time, LeaseId)>,
+    fingerprint: u64,
+    /// The next id in a restored cluster. In others it is 0, and ids are made of positions in the log.
+    pub counter: u64,
+    capture: Option<Capture<LeaseId, Term>>,
+}
+
+impl Term {
+    fn hash(self, lease: LeaseId) -> u64 {
+        hash_words([lease.0, self.ttl.0, self.end.0])
+    }
+}
+
+impl Leases {
+    pub fn fingerprint(&self) -> u64 {
+        self.fingerprint.wrapping_add(self.counter)
+    }
+
+    /// Takes the next id from the counter, and skips those that clients have chosen.
+    pub fn next_counted(&mut self) -> LeaseId {
+        let lease = (self.counter..).map(LeaseId).find(|lease| !self.exists(*lease));
+        let lease = lease.expect("there are fewer leases than numbers");
+        self.counter = lease.0 + 1;
+        lease
+    }
+
+    /// The log time at which the next lease ends.
+    pub fn next_end(&self) -> Option<Time> {
+        self.ends.first().map(|(end, _)| *end)
+    }
+
+    /// The next lease whose time is over.
+    pub fn overdue(&self, log_time: Time) -> Option<LeaseId> {
+        self.ends.first().filter(|(end, _)| *end <= log_time).map(|(_, lease)| *lease)
+    }
+
+    pub fn exists(&self, lease: LeaseId) -> bool {
+        self.leases.contains_key(&lease)
+    }
+
+    /// The times of a lease that is not over.
+    pub fn term(&self, lease: LeaseId, log_time: Time) -> Option<Term> {
+        self.leases.get(&lease).map(|lease| lease.term).filter(|term| term.end > log_time)
+    }
+
+    /// The keys of a lease, in order.
+    pub fn keys(&self, lease: LeaseId) -> impl Iterator<Item = &Key> {
+        self.leases.get(&lease).into_iter().flat_map(|lease| &lease.keys)
+    }
+
+    /// Whether this key may be attached to the lease, or is already. A watch gets the end of a lease in one message.
+    pub fn has_room(&self, lease: LeaseId, key: &[u8]) -> bool {
+        let Some(lease) = self.leases.get(&lease) else { return false };
+        lease.deletion_bytes + deletion_bytes(key) <= DELETIONS_MAX || lease.keys.contains(&Key::new(key))
+    }
+
+    pub fn count(&self) -> usize {
+        self.leases.len()
+    }
+
+    /// Approximate memory of all leases, without their keys.
+    pub fn bytes(&self) -> u64 {
+        LEASE_BYTES * self.leases.len() as u64
+    }
+
+    /// All leases from this id on that are not over.
+    pub fn from(&self, lease: LeaseId, log_time: Time) -> impl Iterator<Item = LeaseId> {
+        let lives = move |(_, lease): &(&LeaseId, &Lease)| lease.term.end > log_time;
+        self.leases.range(lease..).filter(lives).map(|(id, _)| *id)
+    }
+
+    /// Creates a lease with an id that is not in use.
+    pub fn grant(&mut self, lease: LeaseId, term: Term) {
+        self.keep(lease);
+        self.fingerprint = self.fingerprint.wrapping_add(term.hash(lease));
+        self.ends.insert((term.end, lease));
+        let before = self.leases.insert(lease, Lease { term, keys: BTreeSet::new(), deletion_bytes: 0 });
+        assert!(before.is_none(), "lease {lease} is granted twice");
+    }
+
+    /// Starts the time of a lease again. Returns its time to live, or `None` if it is over or does not exist.
+    pub fn refresh(&mut self, lease: LeaseId, log_time: Time) -> Option<Span> {
+        let before = self.term(lease, log_time)?;
+        self.keep(lease);
+        let term = Term { end: log_time + before.ttl, ..before };
+        self.fingerprint = self.fingerprint.wrapping_sub(before.hash(lease)).wrapping_add(term.hash(lease));
+        self.ends.remove(&(before.end, lease));
+        self.ends.insert((term.end, lease));
+        self.leases.get_mut(&lease).expect("it has a term").term = term;
+        Some(term.ttl)
+    }
+
+    /// Removes a lease, and returns its keys.
+    pub fn end(&mut self, lease: LeaseId) -> Option<BTreeSet<Key>> {
+        self.keep(lease);
+        let Lease { term, keys, .. } = self.leases.remove(&lease)?;
+        self.fingerprint = self.fingerprint.wrapping_sub(term.hash(lease));
+        self.ends.remove(&(term.end, lease));
+        Some(keys)
+    }
+
+    /// A key was written or deleted: it moves from one lease to another. Either may be [`LeaseId::NONE`], or may have
+    /// ended.
+    pub fn move_key(&mut self, key: &Key, from: LeaseId, to: LeaseId) {
+        if from == to {
+            return;
+        }
+        let bytes = deletion_bytes(key.as_slice());
+        if let Some(lease) = self.leases.get_mut(&from)
+            && lease.keys.remove(key)
+        {
+            lease.deletion_bytes -= bytes;
+        }
+        if let Some(lease) = self.leases.get_mut(&to)
+            && lease.keys.insert(key.clone())
+        {
+            lease.deletion_bytes += bytes;
+        }
+    }
+
+    // ---- Snapshots.
+
+    /// Saves the times of a lease for the snapshot in progress, before they change.
+    fn keep(&mut self, lease: LeaseId) {
+        if let Some(capture) = &mut self.capture {
+            capture.keep(&lease, || self.leases.get(&lease).map(|lease| lease.term));
+        }
+    }
+
+    pub fn snapshot_begin(&mut self) {
+        self.capture = Some(Capture::begin());
+    }
+
+    /// Passes the next lease of the snapshot to `take`.
+    pub fn snapshot_next(&mut self, take: impl FnOnce(LeaseId, Term)) -> Captured {
+        let Some(capture) = &mut self.capture else { return Captured::End };
+        let first = |from: Bound<&LeaseId>| {
+            self.leases.range((from, Bound::Unbounded)).next().map(|(id, lease)| (id, &lease.term))
+        };
+        let captured = capture.step(first, |lease, term| take(*lease, *term));
+        if captured == Captured::End {
+            self.capture = None;
+        }
+        captured
+    }
+
+    pub fn snapshot_end(&mut self) {
+        self.capture = None;
+    }
+
+    /// Whether this lease may come next in a snapshot.
+    pub fn may_restore(&self, lease: LeaseId) -> bool {
+        lease != LeaseId::NONE && self.leases.last_key_value().is_none_or(|(last, _)| *last < lease)
+    }
+}

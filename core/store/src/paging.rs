@@ -1,0 +1,41 @@
+//! Paging of long ranges: a reply has a bounded size and says where to go on.
+
+use super::{
+    Operation, Outcome, Range, Reply,
+    codec::List,
+    request::{By, encode},
+};
+use bytes::Bytes;
+use iosdb_core::ids::Revision;
+
+/// The request for the rest of a range, if `reply` contains only the first part of it. `revision` is that of the reply:
+/// the rest is read in the same state, whatever has changed since.
+///
+/// Returns `None` if the range is complete, if its own limit ended it, or if the request has other operations too.
+pub fn rest(request: &[u8], revision: Revision, reply: &[u8]) -> Option<Bytes> {
+    let mut operations = List::new(request).into_iter();
+    let (Some(Some(Operation::Range(range))), None) = (operations.next(), operations.next()) else { return None };
+    let Ok(Reply::Outcomes(outcomes)) = Reply::decode(reply) else { return None };
+    let [Outcome::Found(found)] = &outcomes[..] else { return None };
+    if !found.more || range.order.by != By::Key || range.order.descending {
+        return None;
+    }
+    let limit = match range.limit {
+        u32::MAX => u32::MAX,
+        limit => limit.checked_sub(u32::try_from(found.count).ok()?).filter(|left| *left > 0)?,
+    };
+    let at = if range.at == Revision(0) { revision } else { range.at };
+    encode(&[Operation::Range(Range { keys: range.keys.starting_at(found.next), at, limit, ..range })]).ok()
+}
+
+/// Whether a range among these operations ends before its own limit, because the reply is full. Only a request that
+/// writes nothing has such outcomes.
+pub fn is_cut(operations: List<'_, Operation<'_>>, outcomes: &[Outcome<'_>]) -> bool {
+    operations.into_iter().flatten().zip(outcomes).any(|both| match both {
+        (Operation::Range(range), Outcome::Found(found)) => found.more && found.count < u64::from(range.limit),
+        (Operation::If { then, otherwise, .. }, Outcome::Branch { held, outcomes }) => {
+            is_cut(if *held { then } else { otherwise }, outcomes)
+        }
+        _ => false,
+    })
+}

@@ -1,0 +1,136 @@
+//! Admission of writes while the store is over its quota ([`Limits::state`](super::Limits::state)), or has an alarm.
+//!
+//! The quota blocks only growth. An operator who cleans up needs locks, and running programs keep their counters, so
+//! three kinds of requests are still admitted:
+//! - those that do not grow the state in sum;
+//! - those that add at most [`SLACK`] bytes, which is less than any new key;
+//! - new leases, and short keys with a lease, while all such leases and keys fit into the reserve. The reserve does
+//!   not depend on the rest of the state, because writes that were admitted together may exceed the quota by far.
+//!
+//! A request is judged by the state at its admission, and may do something else when it is executed. So the first two
+//! kinds end at a ceiling. Above it, both branches of a transaction count, and a deletion pays for no put.
+
+use super::{
+    Attach, ENTRY_BYTES, Entry, Key, LeaseId, List, Operation, Put, Revision, Store, leases::LEASE_BYTES, reply::Writer,
+};
+use alloc::vec::Vec;
+use iosdb_core::{message::AlarmKind, service::Objection};
+
+/// Bytes by which a request may lengthen values that exist.
+const SLACK: u64 = 64;
+/// The longest key and value, together, that may use the reserve. A lock fits, and an event of Kubernetes does not.
+const RESERVED_ENTRY_MAX: usize = 512;
+/// The reserve is a sixteenth of the quota, and at least this many bytes.
+const RESERVE_MIN: u64 = 256 << 10;
+/// The ceiling is a quarter above the quota, and at least this many bytes: as many as a leader queues.
+const HEADROOM_MIN: u64 = 64 << 20;
+/// A deletion pays with at most this many of its keys, which bounds the time of the check.
+const DELETED_KEYS_MAX: usize = 128;
+
+/// What a request does to the size of the state, in bytes.
+#[derive(Clone, Copy, Default)]
+struct Growth {
+    added: u64,
+    freed: u64,
+    /// New leases, and short keys with a lease.
+    reserved: u64,
+}
+
+impl Store {
+    pub(super) fn check_quota(&self, operations: List<'_, Operation<'_>>) -> Result<(), Objection> {
+        let quota = self.limits.state;
+        if self.bytes() <= quota {
+            return Ok(());
+        }
+        let is_below_ceiling = self.bytes() - quota <= (quota / 4).max(HEADROOM_MIN);
+        let mut growth = Growth::default();
+        self.estimate(operations, is_below_ceiling, &mut growth, &mut Writer::new(&mut Vec::new()));
+        let allowance = if is_below_ceiling { growth.freed + SLACK } else { 0 };
+        let has_reserve = self.reserve_used() + growth.reserved <= (quota / 16).max(RESERVE_MIN);
+        let added = growth.added + if has_reserve { 0 } else { growth.reserved };
+        if added > allowance { Err(Objection::Full { limit: quota }) } else { Ok(()) }
+    }
+
+    /// Bytes of all leases and of their short keys.
+    fn reserve_used(&self) -> u64 {
+        self.leases.bytes() + self.reserved_bytes
+    }
+
+    /// Adds the effect of `operations` to `growth`. With `predicts`, only the branches that the current state selects
+    /// count. `writer` bounds the keys that conditions visit.
+    fn estimate(
+        &self,
+        operations: List<'_, Operation<'_>>,
+        predicts: bool,
+        growth: &mut Growth,
+        writer: &mut Writer<'_>,
+    ) {
+        for operation in operations.items() {
+            if !predicts && let Operation::Put(Put { key, lease: Attach::To(LeaseId::NONE), .. }) = operation {
+                // A key that leaves its lease makes room in the reserve, which could be filled again without end.
+                growth.added += self.entries.get(key).map_or(0, |entry| entry.reserved_weight(&Key::new(key)));
+            }
+            match operation {
+                Operation::Put(Put { key, value: Some(value), lease, .. }) => match self.entries.get(key) {
+                    Some(entry) => growth.resize(entry.value.len(), value.len()),
+                    None => growth.create(key.len() + value.len(), lease != Attach::To(LeaseId::NONE)),
+                },
+                Operation::PutSequential { prefix, value, lease } => {
+                    growth.create(prefix.len() + value.len(), lease != LeaseId::NONE);
+                }
+                Operation::Increment { key, .. } if self.entries.get(key).is_none() => growth.create(key.len(), false),
+                Operation::Grant { .. } => growth.reserved += LEASE_BYTES,
+                Operation::Delete { keys, limit, .. } => {
+                    let deleted = self.entries_at(keys, Revision(u64::MAX)).take(DELETED_KEYS_MAX.min(limit as usize));
+                    growth.freed += deleted.filter_map(|(key, entry)| Some(entry?.weight(key))).sum::<u64>();
+                }
+                Operation::If { compares, then, otherwise } => {
+                    let held = self.hold(compares, writer).ok().filter(|_| predicts);
+                    for (branch, condition) in [(then, true), (otherwise, false)] {
+                        if held.is_none_or(|held| held == condition) {
+                            self.estimate(branch, predicts, growth, writer);
+                        }
+                    }
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Refuses what an operator's alarm forbids, by the rules of etcd.
+    pub(super) fn check_alarms(&self, operations: List<'_, Operation<'_>>) -> Result<(), Objection> {
+        let mut kinds = self.alarms.iter().map(|alarm| alarm.kind);
+        kinds.find(|kind| forbids(*kind, operations)).map_or(Ok(()), |kind| Err(Objection::Alarm(kind)))
+    }
+}
+
+impl Entry {
+    /// The part of its weight that counts against the reserve.
+    pub(super) fn reserved_weight(&self, key: &Key) -> u64 {
+        let is_short = key.as_slice().len() + self.value.len() <= RESERVED_ENTRY_MAX;
+        if self.marks.lease != LeaseId::NONE && is_short { self.weight(key) } else { 0 }
+    }
+}
+
+impl Growth {
+    fn create(&mut self, length: usize, has_lease: bool) {
+        let sum = if has_lease && length <= RESERVED_ENTRY_MAX { &mut self.reserved } else { &mut self.added };
+        *sum += ENTRY_BYTES + length as u64;
+    }
+
+    fn resize(&mut self, before: usize, after: usize) {
+        self.added += after.saturating_sub(before) as u64;
+        self.freed += before.saturating_sub(after) as u64;
+    }
+}
+
+fn forbids(kind: AlarmKind, operations: List<'_, Operation<'_>>) -> bool {
+    operations.items().any(|operation| match operation {
+        Operation::If { then, otherwise, .. } => forbids(kind, then) || forbids(kind, otherwise),
+        Operation::Put(_) | Operation::PutSequential { .. } | Operation::Increment { .. } | Operation::Grant { .. } => {
+            true
+        }
+        Operation::Alarm { .. } | Operation::Refresh { .. } => false,
+        other => kind == AlarmKind::Corrupt && other.writes(),
+    })
+}

@@ -1,0 +1,188 @@
+//! A claim to a lease, a lock, leadership, or a permit of a semaphore: from its first request until nothing is left.
+
+use super::{
+    Fence, Recipe, RecipeInput, RecipeOutput, Report, Target,
+    lease::LeaseKeeper,
+    place::{Obstacle, PERMITS_MAX, Place},
+    requests::Turn,
+};
+use alloc::{string::String, vec::Vec};
+use iosdb_core::{
+    ids::LeaseId,
+    time::{Span, Time},
+};
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ClaimOptions {
+    /// The lock, election or semaphore. Without one, only a lease is claimed.
+    pub target: Option<Target>,
+    /// The lease's time to live. A client that disappears holds the claim at most this long.
+    pub ttl: Span,
+    /// When to stop waiting for it.
+    pub give_up: Time,
+}
+
+/// A claim that is held.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Holding {
+    pub lease: LeaseId,
+    /// `None` if only a lease is claimed.
+    pub fence: Option<Fence>,
+    /// The application must stop at this time, unless it is told a later one.
+    pub until: Time,
+}
+
+/// The reason why a claim is not held any more.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum End {
+    Released,
+    /// It was held, but was not refreshed in time, or its lease or key was deleted.
+    Lost,
+    /// It was not obtained in time.
+    GivenUp,
+    /// It cannot be obtained.
+    Failed(String),
+}
+
+/// A claim. It is obtained once: after [`Report::Ended`], make another one.
+///
+/// A claim that loses its lease while it waits gets another lease, and queues again at the end.
+#[derive(Clone, Debug)]
+pub struct Claim {
+    lease: LeaseKeeper,
+    place: Option<Place>,
+    give_up: Time,
+    /// The last report about its state.
+    reported: Option<Report>,
+    is_finished: bool,
+}
+
+impl Claim {
+    /// `seed` must be random, because the lease's id is drawn from it.
+    ///
+    /// # Panics
+    /// If a number of permits is out of bounds.
+    pub fn new(options: ClaimOptions, seed: u64) -> Self {
+        let permits = options.target.as_ref().map_or(1, |target| target.permits);
+        assert!((1..=PERMITS_MAX).contains(&permits), "a semaphore has from 1 to {PERMITS_MAX} permits, not {permits}");
+        Self {
+            lease: LeaseKeeper::new(options.ttl, seed),
+            place: options.target.map(Place::new),
+            give_up: options.give_up,
+            reported: None,
+            is_finished: false,
+        }
+    }
+
+    /// The last report, if the claim is held.
+    fn holding(&self) -> Option<&Holding> {
+        match &self.reported {
+            Some(Report::Held(holding) | Report::InDoubt(holding)) => Some(holding),
+            _ => None,
+        }
+    }
+
+    fn has_ended(&self) -> bool {
+        matches!(self.reported, Some(Report::Ended(_)))
+    }
+
+    fn end(&mut self, turn: &mut Turn, end: End) {
+        if self.has_ended() {
+            return;
+        }
+        self.report(turn, Report::Ended(end));
+        if let Some(place) = &mut self.place {
+            place.leave(turn);
+        }
+        self.lease.revoke(turn.now);
+    }
+
+    fn report(&mut self, turn: &mut Turn, report: Report) {
+        if self.reported.as_ref() != Some(&report) {
+            self.reported = Some(report.clone());
+            turn.report(report);
+        }
+    }
+
+    fn process(&mut self, turn: &mut Turn, input: RecipeInput) {
+        match (input, &mut self.place) {
+            (RecipeInput::Outcome { request, outcome }, place) => {
+                let mut result = self.lease.complete(turn, request, &outcome).map_err(Obstacle::Failure);
+                if let Some(place) = place {
+                    result = result.and_then(|()| place.complete(turn, request, &outcome));
+                }
+                match result {
+                    Ok(()) => {}
+                    Err(Obstacle::LeaseEnded) => self.lease.replace(),
+                    Err(Obstacle::Failure(why)) => self.end(turn, End::Failed(why)),
+                }
+            }
+            (RecipeInput::Events { watch, payload }, Some(place)) => place.deleted(watch, &payload),
+            (RecipeInput::WatchEnded { watch }, Some(place)) => place.watch_ended(watch),
+            (RecipeInput::Proclaim { value }, Some(place)) => place.set_value(value),
+            (RecipeInput::Release, _) => self.end(turn, End::Released),
+            _ => {}
+        }
+    }
+
+    /// Sends requests that are due, and reports changes.
+    fn advance(&mut self, turn: &mut Turn) {
+        let lease = self.lease.lease();
+        if let Some(place) = &mut self.place {
+            place.set_lease(turn, lease);
+        }
+        let fence = self.place.as_ref().and_then(Place::fence).cloned();
+        let has_turn = self.place.is_none() || fence.is_some();
+        let until = self.lease.until();
+        let now_held = lease.filter(|_| has_turn && turn.now < until).map(|lease| Holding { lease, fence, until });
+        match (self.holding(), now_held) {
+            (Some(before), Some(now)) if (before.lease, &before.fence) != (now.lease, &now.fence) => {
+                self.end(turn, End::Lost);
+            }
+            (_, Some(holding)) if self.lease.doubtful_at() <= turn.now => self.report(turn, Report::InDoubt(holding)),
+            (_, Some(holding)) => self.report(turn, Report::Held(holding)),
+            (Some(_), None) => self.end(turn, End::Lost),
+            (None, None) if self.give_up <= turn.now => self.end(turn, End::GivenUp),
+            (None, None) => {
+                if let Some(behind) = self.place.as_ref().and_then(Place::behind).cloned() {
+                    self.report(turn, Report::Waiting { behind });
+                }
+            }
+        }
+        if !self.has_ended()
+            && let Some(place) = &mut self.place
+        {
+            place.tend(turn);
+        }
+    }
+}
+
+impl Recipe for Claim {
+    fn step(&mut self, now: Time, input: RecipeInput, out: &mut Vec<RecipeOutput>) {
+        let turn = &mut Turn { now, out };
+        // The application has stopped at that time, so a late answer must not revive the claim.
+        if self.holding().is_some_and(|holding| holding.until <= now) {
+            self.end(turn, End::Lost);
+        }
+        self.process(turn, input);
+        if !self.has_ended() {
+            self.advance(turn);
+        }
+        self.lease.tend(turn);
+        if self.lease.is_over() && !self.is_finished {
+            self.is_finished = true;
+            turn.out.push(RecipeOutput::Finished);
+        }
+    }
+
+    fn deadline(&self) -> Option<Time> {
+        let change = match &self.reported {
+            Some(Report::Ended(_)) => return self.lease.deadline(),
+            Some(Report::Held(holding)) => holding.until.min(self.lease.doubtful_at()),
+            Some(Report::InDoubt(holding)) => holding.until,
+            _ => self.give_up,
+        };
+        let place = self.place.as_ref().and_then(Place::deadline);
+        [self.lease.deadline(), place, Some(change)].into_iter().flatten().min().filter(|time| *time != Time::NEVER)
+    }
+}

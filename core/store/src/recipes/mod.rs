@@ -1,0 +1,118 @@
+//! Recipes: leases that are kept, locks, leader election and semaphores, as state machines over the store's requests.
+//!
+//! A recipe processes one [`RecipeInput`] at a time and returns [`RecipeOutput`]s, like [`super::Client`]. It has no
+//! clock, no connection and no session: a driver submits its requests to a client and opens its watches there. So the
+//! simulator, the Rust client and `ios lock` run the same code.
+//!
+//! - [`Claim`] obtains and keeps a lease. With a [`Target`] it also takes part in a lock, an election or a semaphore.
+//! - [`Observer`] reports the leader of an election, and its changes.
+//!
+//! A queue needs no recipe: [`Operation::PutSequential`] appends an item, and [`Operation::Delete`] of the prefix with
+//! limit 1 takes the first one atomically. A counter is [`Operation::Increment`].
+//!
+//! # Held by the clock
+//! The store ends a lease when its time to live has passed in log time since the last refresh. The client cannot see
+//! that, so it counts on its own monotonic clock: the lease is held until 99 % of the time to live have passed since
+//! the last acknowledged refresh was *sent*. The refresh was executed later than that, so the client stops first, as
+//! long as the clocks of client and members differ by less than 1 %. The application must stop by itself at that
+//! moment. A process that is paused cannot be told, so only a write with the [`Fence`] is safe in all cases.
+
+mod claim;
+mod lease;
+mod observer;
+mod place;
+mod requests;
+
+pub use claim::{Claim, ClaimOptions, End, Holding};
+pub use observer::{Leader, Observer};
+pub use place::{Fence, PERMITS_MAX, Target};
+
+use alloc::{string::String, vec::Vec};
+use bytes::Bytes;
+use iosdb_core::{
+    client::{Ask, OperationId, Outcome, WatchId},
+    ids::Revision,
+    message::Refusal,
+    time::Time,
+};
+
+#[cfg(doc)]
+use crate::Operation;
+
+/// A state machine over the store's requests.
+pub trait Recipe {
+    /// Processes one input and appends the actions to perform to `out`. `now` must be read before the actions are
+    /// performed: a lease counts from there.
+    fn step(&mut self, now: Time, input: RecipeInput, out: &mut Vec<RecipeOutput>);
+
+    /// The latest time at which to feed [`RecipeInput::Wake`].
+    fn deadline(&self) -> Option<Time>;
+}
+
+/// An event that the driver reports to a recipe. Outcomes and events that the recipe no longer waits for are ignored.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum RecipeInput {
+    /// A submitted request has ended.
+    Outcome { request: OperationId, outcome: Outcome },
+    /// Changes arrived, as a list of [`crate::Event`]. An empty list changes nothing.
+    Events { watch: WatchId, payload: Bytes },
+    /// A watch could not go on, for example because its next revision is compacted.
+    WatchEnded { watch: WatchId },
+    /// The time named by [`Recipe::deadline`] has come.
+    Wake,
+    /// Replace the value of a leader's key. While the claim is not held, this changes the value with which it begins.
+    Proclaim { value: Bytes },
+    /// End it, at any moment, and leave nothing behind.
+    Release,
+}
+
+/// An action that a recipe asks its driver to perform.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum RecipeOutput {
+    /// Execute a request of the store. One [`RecipeInput::Outcome`] must follow, by `deadline` at the latest.
+    Submit {
+        /// The recipe's own number for it.
+        request: OperationId,
+        ask: Ask,
+        payload: Bytes,
+        deadline: Time,
+    },
+    /// Report changes from this revision on. `payload` is an encoded [`crate::Watch`]. A recipe has at
+    /// most one watch at a time, and uses each number once.
+    Watch {
+        watch: WatchId,
+        payload: Bytes,
+        from: Revision,
+    },
+    EndWatch {
+        watch: WatchId,
+    },
+    /// News for the application.
+    Report(Report),
+    /// The recipe needs nothing more and can be dropped. Dropping it earlier leaves a lease that ends by itself.
+    Finished,
+}
+
+/// News for the application.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Report {
+    /// Other claims are ahead in the queue. `behind` is the key just ahead of this one.
+    Waiting { behind: Bytes },
+    /// It is held until this time. Repeated with each refresh.
+    Held(Holding),
+    /// It is still held, but a refresh was not answered for a third of the time to live.
+    InDoubt(Holding),
+    /// A request has failed and is repeated.
+    Repeating { why: String },
+    /// The value in the claim's key was replaced, at this revision.
+    Proclaimed { revision: Revision },
+    /// The new value was refused, and the claim goes on with the value before.
+    NotProclaimed { why: Refusal },
+    /// The leader of an observed election, or `None` if there is none.
+    Leader(Option<Leader>),
+    /// It is not held any more, or never was.
+    Ended(End),
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,419 @@
+//! A place in the queue for a lock, an election or a semaphore.
+//!
+//! Each participant puts a key `NAME/<its lease in hexadecimal>` with its lease. The keys with the lowest create
+//! revisions hold the permits: one for a lock or an election. This is the layout of etcd's own locks and elections.
+//!
+//! With N permits and N above 1, the key ends in `-of-N`. A participant never holds a permit behind a key with another
+//! number. It fails if the oldest key has another number, and otherwise waits for the one that is wrong to leave.
+//!
+//! With N permits, a participant waits until one of the N keys next ahead of it is deleted. While all of them exist, it
+//! cannot be its turn. So a release wakes at most N others, and for a lock that is the next in the queue. A deletion
+//! does not prove that it is this participant's turn: the other one may only have given up, and this one's own key may
+//! have ended too. So each time the queue is read again, linearizably. Once the lock is held, only its own key is
+//! watched, for its deletion.
+
+use super::{
+    Report,
+    requests::{Answer, PATIENCE, READ, Requests, Turn, Watcher, unexpected},
+};
+use crate::{
+    Attach, By, Compare, Event, Found, Keys, List, Operation, Order, Pair, Part, Problem, Put, Range, Relation,
+    Transaction, Watch, codec::encode_list,
+};
+use alloc::{
+    format,
+    string::{String, ToString},
+    vec,
+    vec::Vec,
+};
+use bytes::Bytes;
+use iosdb_core::{
+    client::{Ask, OperationId, Outcome, WatchId, WhyNotDone},
+    ids::{LeaseId, Revision},
+    message::Refusal,
+    time::Time,
+};
+
+/// Maximum number of permits of a semaphore. Each read of the queue returns as many keys.
+pub const PERMITS_MAX: u32 = 1000;
+/// How many keys of the queue are read to find the oldest one, after participants have disagreed about the permits.
+const DISPUTED_QUEUE_MAX: u32 = 4 * PERMITS_MAX;
+/// Separates the lease from the number of permits in the key of a semaphore.
+const OF: &str = "-of-";
+
+/// The lock, election or semaphore that a claim takes part in.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Target {
+    /// The participants' keys start with this and a slash.
+    pub name: Bytes,
+    /// The value of the claim's key. A leader announces itself by it.
+    pub value: Bytes,
+    /// The number of claims that may be held at a time, from 1 to [`PERMITS_MAX`].
+    pub permits: u32,
+}
+
+impl Target {
+    pub fn lock(name: impl Into<Bytes>) -> Self {
+        Self::election(name, Bytes::new())
+    }
+
+    pub fn election(name: impl Into<Bytes>, value: impl Into<Bytes>) -> Self {
+        Self { name: name.into(), value: value.into(), permits: 1 }
+    }
+
+    pub fn semaphore(name: impl Into<Bytes>, permits: u32) -> Self {
+        Self { permits, ..Self::lock(name) }
+    }
+
+    fn key(&self, lease: LeaseId) -> Vec<u8> {
+        let permits = if self.permits == 1 { String::new() } else { format!("{OF}{}", self.permits) };
+        [&self.name[..], format!("/{lease}{permits}").as_bytes()].concat()
+    }
+
+    /// The number of permits in a participant's key, if that is not this target's. Other keys have none.
+    fn other_permits(&self, key: &[u8]) -> Option<u32> {
+        let rest = str::from_utf8(key.get(self.name.len() + 1..)?).ok()?;
+        let (lease, permits) = rest.split_once(OF).unwrap_or((rest, "1"));
+        u64::from_str_radix(lease, 16).ok()?;
+        permits.parse().ok().filter(|permits| *permits != self.permits)
+    }
+}
+
+/// The error for a key without a lease below `NAME/`. It is somebody's data, so the advice leaves it alone.
+pub(super) fn name_in_use(name: &[u8], key: &[u8]) -> String {
+    let (name, key) = (name.escape_ascii(), key.escape_ascii());
+    format!(
+        "the keys below \"{name}/\" hold other data: \"{key}\" has no lease. Use another name, such as \"{name}.lock\""
+    )
+}
+
+/// Proof of a place in the queue: the participant's key still exists, and was not created again.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Fence {
+    pub key: Bytes,
+    /// The create revision of the key. Each later holder of a lock has a higher one.
+    pub token: Revision,
+}
+
+impl Fence {
+    /// The condition for a transaction that must not take effect once the lock is lost.
+    pub fn compare(&self) -> Compare<'_> {
+        Compare { keys: Keys::One(&self.key), relation: Relation::Equal, target: crate::Target::Created(self.token) }
+    }
+}
+
+/// The reason why a place cannot be obtained.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum Obstacle {
+    /// The lease has ended. With another one it can be tried again.
+    LeaseEnded,
+    Failure(String),
+}
+
+/// A participant's place, from the first attempt to put its key.
+#[derive(Clone, Debug)]
+pub(super) struct Place {
+    target: Target,
+    /// The lease of its key. Without one, the place has to wait.
+    lease: Option<LeaseId>,
+    requests: Requests,
+    /// The kind of the pending request, and the value that it writes.
+    asked: (Task, Bytes),
+    own: Option<OwnKey>,
+    watcher: Watcher,
+    /// The keys that are watched for deletion: those just ahead, or the claim's own key once it is held.
+    watched: Vec<Bytes>,
+    /// A key ahead had another number of permits.
+    is_disputed: bool,
+}
+
+/// The participant's key, which existed when the queue was last read.
+#[derive(Clone, Debug)]
+struct OwnKey {
+    fence: Fence,
+    value: Bytes,
+    /// The revision of its last write.
+    modified: Revision,
+    has_turn: bool,
+    /// The queue may have changed since it was read.
+    is_stale: bool,
+    /// An attempt to replace the value may still take effect.
+    is_in_doubt: bool,
+    /// A new value that was refused while another attempt to write it was in doubt.
+    refused: Option<(Bytes, Refusal)>,
+}
+
+impl OwnKey {
+    fn new(pair: &Pair<'_>, value: Bytes) -> Self {
+        let fence = Fence { key: Bytes::copy_from_slice(pair.key), token: pair.marks.created };
+        let modified = pair.marks.modified;
+        Self { fence, value, modified, has_turn: false, is_stale: true, is_in_doubt: false, refused: None }
+    }
+
+    fn is(&self, pair: &Pair<'_>) -> bool {
+        (&self.fence.key[..], self.fence.token) == (pair.key, pair.marks.created)
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Task {
+    /// Put the key, and read the queue.
+    Enter,
+    /// Read the queue.
+    Look,
+    /// Replace the value of the key.
+    Proclaim,
+}
+
+impl Place {
+    pub fn new(target: Target) -> Self {
+        let asked = (Task::Enter, Bytes::new());
+        let (requests, watcher) = (Requests::new(1), Watcher::default());
+        Self { target, lease: None, requests, asked, own: None, watcher, watched: Vec::new(), is_disputed: false }
+    }
+
+    /// Replaces the value of the key, as soon as its turn has come.
+    pub fn set_value(&mut self, value: Bytes) {
+        self.target.value = value;
+        if let Some(own) = &mut self.own {
+            own.refused = None;
+        }
+    }
+
+    /// The own key, if its turn has come.
+    pub fn fence(&self) -> Option<&Fence> {
+        self.own.as_ref().filter(|own| own.has_turn).map(|own| &own.fence)
+    }
+
+    /// The key next ahead.
+    pub fn behind(&self) -> Option<&Bytes> {
+        self.own.as_ref().filter(|own| !own.has_turn).and_then(|_| self.watched.first())
+    }
+
+    /// The next request, if there is one to send.
+    fn task(&self) -> Option<Task> {
+        self.lease?;
+        match &self.own {
+            None => Some(Task::Enter),
+            Some(own) if own.is_stale => Some(Task::Look),
+            Some(own) if own.has_turn && (own.refused.is_some() || own.value != self.target.value) => {
+                Some(Task::Proclaim)
+            }
+            Some(_) => None,
+        }
+    }
+
+    /// When [`Place::tend`] has something to send, unless it waits for an outcome.
+    pub fn deadline(&self) -> Option<Time> {
+        self.task().and_then(|_| self.requests.free_at())
+    }
+
+    /// Forgets the own key. It has ended, or ends with its lease.
+    pub fn leave(&mut self, turn: &mut Turn) {
+        self.own = None;
+        self.watched.clear();
+        self.requests.forget();
+        self.watcher.close(turn);
+    }
+
+    /// The claim has another lease, or none. The key of the earlier one has ended.
+    pub fn set_lease(&mut self, turn: &mut Turn, lease: Option<LeaseId>) {
+        if lease != self.lease {
+            self.leave(turn);
+            self.lease = lease;
+        }
+    }
+
+    /// Sends the next request if it is due.
+    pub fn tend(&mut self, turn: &mut Turn) {
+        let Some(task) = self.task().filter(|_| self.requests.is_free(turn.now)) else { return };
+        let ask = if task == Task::Look { READ } else { Ask::Write };
+        let payload = self.request(task);
+        self.asked = (task, self.target.value.clone());
+        self.requests.submit(turn, ask, payload, PATIENCE);
+    }
+
+    fn request(&self, task: Task) -> Bytes {
+        let prefix = [&self.target.name[..], b"/"].concat();
+        let mut end = Vec::new();
+        let queue = Range {
+            order: Order { by: By::Created, descending: true },
+            limit: if self.is_disputed { DISPUTED_QUEUE_MAX } else { self.target.permits + 1 },
+            part: Part::Keys,
+            ..Range::new(Keys::with_prefix(&prefix, b"", &mut end))
+        };
+        let value = Some(&self.target.value[..]);
+        let encode = |operation| Bytes::from(encode_list(&[operation]));
+        match &self.own {
+            Some(own) if task == Task::Look => {
+                encode(Operation::Range(Range { created: (Revision(0), own.fence.token), ..queue }))
+            }
+            Some(own) => {
+                // A late repetition must not bring back an old value, so each attempt names the write before it.
+                let key = &own.fence.key[..];
+                let target = crate::Target::Modified(own.modified);
+                let last_write = Compare { keys: Keys::One(key), relation: Relation::Equal, target };
+                let put = Put { key, value, lease: Attach::Keep, previous: false };
+                let transaction = Transaction::default().when(last_write).then(Operation::Put(put));
+                encode(transaction.otherwise(Operation::get(key)).operation())
+            }
+            None => {
+                let lease = self.lease.expect("no task without a lease");
+                let key = self.target.key(lease);
+                let put = Put { key: &key, value, lease: Attach::To(lease), previous: false };
+                let transaction = Transaction::default().when(Compare::absent(&key)).then(Operation::Put(put));
+                let transaction = transaction.then(Operation::Range(queue)).otherwise(Operation::get(&key));
+                encode(transaction.operation())
+            }
+        }
+    }
+
+    /// Processes an outcome, if it is that of the pending request.
+    pub fn complete(&mut self, turn: &mut Turn, request: OperationId, outcome: &Outcome) -> Result<(), Obstacle> {
+        let Some((_, answer)) = self.requests.complete(turn, request, outcome) else { return Ok(()) };
+        let (task, value) = self.asked.clone();
+        if let (Task::Proclaim, Outcome::NotDone { why: WhyNotDone::Refused(refusal) }) = (task, outcome) {
+            self.keep_value(turn, value, refusal.clone());
+            return Ok(());
+        }
+        let (revision, outcomes) = match answer {
+            Answer::Done(revision, crate::Outcome::Branch { outcomes, .. }) => (revision, outcomes),
+            Answer::Done(revision, outcome) => (revision, vec![outcome]),
+            Answer::Failed { unknown, .. } => {
+                self.own.iter_mut().for_each(|own| own.is_in_doubt |= unknown);
+                return Ok(());
+            }
+            Answer::Refused(Problem::NoLease(_)) => return Err(Obstacle::LeaseEnded),
+            Answer::Refused(problem) => return Err(Obstacle::Failure(problem.to_string())),
+            Answer::Hopeless(why) => return Err(Obstacle::Failure(why)),
+        };
+        match (task, &outcomes[..], &mut self.own) {
+            (Task::Look, [crate::Outcome::Found(queue)], _) => return self.read_queue(turn, revision, queue),
+            (Task::Enter, [crate::Outcome::Written { .. }, crate::Outcome::Found(queue)], own) => {
+                *own = queue.first().map(|newest| OwnKey::new(&newest, value));
+                return self.read_queue(turn, revision, queue);
+            }
+            (Task::Proclaim, [crate::Outcome::Written { .. }], Some(own)) => {
+                (own.value, own.modified, own.is_in_doubt) = (value, revision, false);
+                turn.report(match own.refused.take() {
+                    Some((_, why)) => Report::NotProclaimed { why },
+                    None => Report::Proclaimed { revision },
+                });
+            }
+            // An earlier attempt has taken effect, or the key is not this claim's any more.
+            (_, [crate::Outcome::Found(found)], _) => self.read_own(turn, found, &value),
+            _ => return Err(Obstacle::Failure(unexpected())),
+        }
+        Ok(())
+    }
+
+    /// Processes the own key, which was read because it was not written. `value` is the one to write.
+    fn read_own(&mut self, turn: &mut Turn, found: &Found<'_>, value: &Bytes) {
+        let found = found.first().map(|pair| OwnKey::new(&pair, Bytes::copy_from_slice(pair.value)));
+        let (Some(own), Some(found)) = (&mut self.own, &found) else { return self.own = found };
+        if own.fence != found.fence {
+            *own = found.clone();
+            return;
+        }
+        (own.value, own.modified, own.is_in_doubt) = (found.value.clone(), found.modified, false);
+        let (wanted, refusal) = match own.refused.take() {
+            // The value that is there stays, whichever attempt has written it.
+            Some((refused, why)) => {
+                self.target.value = own.value.clone();
+                (refused, Some(why))
+            }
+            None => (value.clone(), None),
+        };
+        if own.value == wanted {
+            turn.report(Report::Proclaimed { revision: own.modified });
+        } else if let Some(why) = refusal {
+            turn.report(Report::NotProclaimed { why });
+        }
+    }
+
+    /// Goes on with the value before, because the new one was refused.
+    ///
+    /// An earlier attempt to write the new one may still be on its way. Each attempt takes effect only if the last
+    /// write is the one that it names. So the value before is written again, and after that the new one cannot appear.
+    fn keep_value(&mut self, turn: &mut Turn, refused: Bytes, why: Refusal) {
+        let own = self.own.as_mut().expect("only the holder of a key replaces its value");
+        let is_wanted = self.target.value == refused;
+        match own.refused.take() {
+            // Even the value before was refused.
+            Some((_, why)) => turn.report(Report::NotProclaimed { why }),
+            None if is_wanted && own.is_in_doubt => own.refused = Some((refused, why)),
+            None => turn.report(Report::NotProclaimed { why }),
+        }
+        if is_wanted {
+            self.target.value = own.value.clone();
+        }
+    }
+
+    /// Processes the newest keys of the queue up to the own one, in descending order, as they were at `revision`.
+    fn read_queue(&mut self, turn: &mut Turn, revision: Revision, queue: &Found<'_>) -> Result<(), Obstacle> {
+        let is_own = |pair: &Pair<'_>| self.own.as_ref().is_some_and(|own| own.is(pair));
+        if !queue.first().as_ref().is_some_and(is_own) {
+            self.leave(turn);
+            return Ok(());
+        }
+        if let Some(pair) = queue.pairs.items().find(|pair| pair.marks.lease == LeaseId::NONE) {
+            return Err(Obstacle::Failure(name_in_use(&self.target.name, pair.key)));
+        }
+        let is_disputed = queue.pairs.items().any(|pair| self.target.other_permits(pair.key).is_some());
+        if is_disputed && queue.more && !self.is_disputed {
+            // The queue stays stale, and is read again up to its oldest key.
+            self.is_disputed = true;
+            return Ok(());
+        }
+        self.is_disputed = is_disputed;
+        let oldest = queue.pairs.items().last().expect("the own key is there");
+        if let Some(other) = self.target.other_permits(oldest.key) {
+            let (key, own) = (oldest.key.escape_ascii(), self.target.permits);
+            return Err(Obstacle::Failure(format!(
+                "the number of permits is {other} for the holder \"{key}\", but {own} here. \
+                 Use the same number, or another name"
+            )));
+        }
+        let (own, permits) = (self.own.as_mut().expect("it was found"), self.target.permits as usize);
+        let ahead = queue.pairs.items().skip(1).take(permits);
+        let mut ahead = ahead.map(|pair| Bytes::copy_from_slice(pair.key)).collect::<Vec<_>>();
+        own.has_turn = ahead.len() < permits && !is_disputed;
+        own.is_stale = false;
+        if own.has_turn {
+            ahead = vec![own.fence.key.clone()];
+        }
+        self.watch(turn, ahead, revision.next());
+        Ok(())
+    }
+
+    /// Waits for the deletion of one of these keys.
+    fn watch(&mut self, turn: &mut Turn, keys: Vec<Bytes>, from: Revision) {
+        let (first, last) = (keys.iter().min().expect("it waits for a key"), keys.iter().max().expect("the same"));
+        let end = [&last[..], &[0]].concat();
+        let span = if keys.len() == 1 { Keys::One(first) } else { Keys::Between(first, &end) };
+        self.watcher.open(turn, Watch { no_puts: true, ..Watch::new(span) }, from);
+        self.watched = keys;
+    }
+
+    /// Keys were deleted.
+    pub fn deleted(&mut self, watch: WatchId, events: &[u8]) {
+        // Events that cannot be decoded count too: the queue is read again, which is always safe.
+        let matters =
+            |event: Option<Event<'_>>| event.is_none_or(|event| self.watched.iter().any(|key| key == event.pair.key));
+        if self.watcher.is_open(watch) && List::new(events).into_iter().any(matters) {
+            self.read_again();
+        }
+    }
+
+    pub fn watch_ended(&mut self, watch: WatchId) {
+        if self.watcher.ended(watch) {
+            self.read_again();
+        }
+    }
+
+    fn read_again(&mut self) {
+        if let Some(own) = &mut self.own {
+            own.is_stale = true;
+        }
+    }
+}

@@ -1,0 +1,181 @@
+//! The requests and the watch of a recipe: one at a time, with outcomes sorted by their meaning to recipes.
+
+use super::{RecipeOutput, Report};
+use crate::{Brief, Problem, Reply, Watch};
+use alloc::{
+    string::{String, ToString},
+    vec::Vec,
+};
+use bytes::Bytes;
+use iosdb_core::{
+    client::{Ask, OperationId, Outcome, WatchId, WhyNotDone},
+    ids::Revision,
+    message::ReadMode,
+    time::{Span, Time},
+};
+
+/// The shortest time between two attempts. It matters for failures that come at once, such as a full queue. Most others
+/// come at the deadline of an attempt, when the client has already waited between its own attempts.
+const PAUSE: Span = Span::millis(20);
+/// How long one attempt may take.
+pub(super) const PATIENCE: Span = Span::secs(5);
+
+/// The context of one step.
+pub(super) struct Turn<'a> {
+    pub now: Time,
+    pub out: &'a mut Vec<RecipeOutput>,
+}
+
+impl Turn<'_> {
+    pub fn report(&mut self, report: Report) {
+        self.out.push(RecipeOutput::Report(report));
+    }
+}
+
+/// A sequence of requests. The next one is sent when the one before has its outcome.
+#[derive(Clone, Debug)]
+pub(super) struct Requests {
+    last: OperationId,
+    /// When the latest request was sent, while it has no outcome.
+    pending: Option<Time>,
+    /// Nothing is sent before this time.
+    next: Time,
+}
+
+impl Requests {
+    /// A recipe with two sequences gives them different parities, so that their numbers differ.
+    pub fn new(parity: u64) -> Self {
+        Self { last: OperationId(parity), pending: None, next: Time::ZERO }
+    }
+
+    /// When the next request may be sent, unless that depends on an outcome.
+    pub fn free_at(&self) -> Option<Time> {
+        self.pending.is_none().then_some(self.next)
+    }
+
+    pub fn is_free(&self, now: Time) -> bool {
+        self.free_at().is_some_and(|free| free <= now)
+    }
+
+    pub fn is_pending(&self) -> bool {
+        self.pending.is_some()
+    }
+
+    /// Sends nothing before this time.
+    pub fn wait_until(&mut self, next: Time) {
+        self.next = next;
+    }
+
+    /// Ignores the outcome of the pending request, and lets the next one be sent at once.
+    pub fn forget(&mut self) {
+        self.pending = None;
+        self.next = Time::ZERO;
+    }
+
+    /// Sends a request. This attempt ends after `patience`, but at most [`PATIENCE`].
+    pub fn submit(&mut self, turn: &mut Turn, ask: Ask, payload: Bytes, patience: Span) {
+        self.last.0 += 2;
+        self.pending = Some(turn.now);
+        let deadline = turn.now + patience.min(PATIENCE);
+        turn.out.push(RecipeOutput::Submit { request: self.last, ask, payload, deadline });
+    }
+
+    /// Ends the pending request if this is its number. Returns when it was sent, and the answer.
+    pub fn complete<'a>(
+        &mut self,
+        turn: &mut Turn,
+        request: OperationId,
+        outcome: &'a Outcome,
+    ) -> Option<(Time, Answer<'a>)> {
+        let sent = self.pending.take_if(|_| request == self.last)?;
+        let answer = Answer::of(outcome);
+        self.next = Time::ZERO;
+        if let Answer::Failed { why, .. } = &answer {
+            self.next = sent + PAUSE;
+            turn.report(Report::Repeating { why: why.clone() });
+        }
+        Some((sent, answer))
+    }
+}
+
+/// The watch of a recipe. Opening another one ends it.
+#[derive(Clone, Debug)]
+pub(super) struct Watcher {
+    last: WatchId,
+    is_open: bool,
+}
+
+impl Default for Watcher {
+    fn default() -> Self {
+        Self { last: WatchId(0), is_open: false }
+    }
+}
+
+impl Watcher {
+    pub fn open(&mut self, turn: &mut Turn, watch: Watch<'_>, from: Revision) {
+        self.close(turn);
+        self.last.0 += 1;
+        self.is_open = true;
+        turn.out.push(RecipeOutput::Watch { watch: self.last, payload: watch.to_bytes(), from });
+    }
+
+    pub fn close(&mut self, turn: &mut Turn) {
+        if core::mem::take(&mut self.is_open) {
+            turn.out.push(RecipeOutput::EndWatch { watch: self.last });
+        }
+    }
+
+    pub fn is_open(&self, watch: WatchId) -> bool {
+        self.is_open && watch == self.last
+    }
+
+    /// The cluster has ended a watch. Returns whether it was open.
+    pub fn ended(&mut self, watch: WatchId) -> bool {
+        let was_open = self.is_open(watch);
+        self.is_open &= !was_open;
+        was_open
+    }
+}
+
+/// A linearizable read.
+pub(super) const READ: Ask = Ask::Read(ReadMode::Leader);
+
+/// What an outcome means to a recipe.
+#[derive(Debug)]
+pub(super) enum Answer<'a> {
+    Done(Revision, crate::Outcome<'a>),
+    /// The store refused the request, which changed nothing.
+    Refused(Problem),
+    /// The request can be repeated. Unless the outcome is `unknown`, it did not take effect.
+    Failed {
+        unknown: bool,
+        why: String,
+    },
+    /// A repetition would fail too.
+    Hopeless(String),
+}
+
+impl<'a> Answer<'a> {
+    pub fn of(outcome: &'a Outcome) -> Self {
+        match outcome {
+            Outcome::Done { revision, reply } => match Reply::decode(reply) {
+                Ok(Reply::Outcomes(mut outcomes)) if outcomes.len() == 1 => Answer::Done(*revision, outcomes.remove(0)),
+                Ok(Reply::Refused(problem)) => Answer::Refused(problem),
+                // The results are lost. A repetition finds the state that the request has left.
+                Ok(Reply::Brief(brief)) => Answer::Failed { unknown: brief != Brief::Refused, why: brief.to_string() },
+                _ => Answer::Hopeless(unexpected()),
+            },
+            Outcome::NotDone { why: why @ (WhyNotDone::Refused(_) | WhyNotDone::Closed) } => {
+                Answer::Hopeless(why.to_string())
+            }
+            // An endpoint of another cluster may be the only one that answers during an outage.
+            Outcome::NotDone { why } => Answer::Failed { unknown: false, why: why.to_string() },
+            Outcome::Unknown { why } => Answer::Failed { unknown: true, why: why.to_string() },
+        }
+    }
+}
+
+/// The error for an answer that does not belong to its request.
+pub(super) fn unexpected() -> String {
+    "unexpected answer: is this a cluster with a key-value store?".to_string()
+}

@@ -1,0 +1,650 @@
+//! Scripts of recipes that talk to a real store. Each checks one rule, and prints the inputs (`>`) and the outputs.
+//!
+//! `sim/engine/src/recipes/` runs the same recipes with faults, and checks that they exclude each other.
+
+use super::*;
+use crate::{Event, Keys, List, Operation, Store, Watch, request::encode};
+use alloc::{boxed::Box, format, string::ToString};
+use expect_test::{Expect, expect};
+use iosdb_core::{
+    client::{WhyNotDone, WhyUnknown},
+    ids::Index,
+    message::Refusal,
+    service::{Applied, Service},
+    time::Span,
+};
+
+const TTL: Span = Span::secs(9);
+
+/// A store, its clients, and the script so far. Requests are executed only when the test says so.
+struct Rig {
+    store: Store,
+    index: u64,
+    now: Time,
+    clients: Vec<Client>,
+    script: String,
+}
+
+struct Client {
+    recipe: Box<dyn Recipe>,
+    requests: Vec<(OperationId, Ask, Bytes)>,
+    watch: Option<(WatchId, Bytes, Revision)>,
+}
+
+fn claim(target: Option<Target>, seed: u64) -> Claim {
+    Claim::new(ClaimOptions { target, ttl: TTL, give_up: Time::ZERO + Span::secs(60) }, seed)
+}
+
+impl Rig {
+    fn new() -> Self {
+        Self { store: Store::default(), index: 0, now: Time::ZERO, clients: Vec::new(), script: String::new() }
+    }
+
+    /// A new client starts a recipe. It is called `a`, `b`, and so on.
+    fn start(&mut self, recipe: impl Recipe + 'static) -> &mut Self {
+        self.clients.push(Client { recipe: Box::new(recipe), requests: Vec::new(), watch: None });
+        self.input(self.clients.len() - 1, "starts", RecipeInput::Wake)
+    }
+
+    fn input(&mut self, client: usize, said: &str, input: RecipeInput) -> &mut Self {
+        let mut out = Vec::new();
+        self.clients[client].recipe.step(self.now, input, &mut out);
+        self.script += &format!("> {} {said}\n", name(client));
+        for output in out {
+            self.script += &format!("  {}\n", text(&output));
+            let client = &mut self.clients[client];
+            match output {
+                RecipeOutput::Submit { request, ask, payload, .. } => client.requests.push((request, ask, payload)),
+                RecipeOutput::Watch { watch, payload, from } => client.watch = Some((watch, payload, from)),
+                RecipeOutput::EndWatch { watch } => {
+                    assert_eq!(client.watch.take().expect("a watch is open").0, watch);
+                }
+                RecipeOutput::Report(_) | RecipeOutput::Finished => {}
+            }
+        }
+        let late = self.clients[client].recipe.deadline().filter(|deadline| *deadline <= self.now);
+        assert_eq!(late, None, "a deadline in the past spins the driver, after: {}", self.script);
+        self
+    }
+
+    fn execute(&mut self, request: &[u8]) -> Bytes {
+        self.index += 1;
+        let at = Applied { index: Index(self.index), position: 0, log_time: self.now };
+        self.store.advance(&at);
+        let mut reply = Vec::new();
+        self.store.apply(&at, request, &mut reply);
+        Bytes::from(reply)
+    }
+
+    /// Somebody else changes the store.
+    fn change(&mut self, operation: Operation<'_>) -> &mut Self {
+        self.execute(&encode(&[operation]).unwrap());
+        self
+    }
+
+    /// The first request of a client is executed and answered.
+    fn answer(&mut self, client: usize) -> &mut Self {
+        let (request, ask, payload) = self.clients[client].requests.remove(0);
+        let reply = match ask {
+            Ask::Write => self.execute(&payload),
+            Ask::Read(_) => {
+                let mut reply = Vec::new();
+                self.store.query(&payload, &mut reply);
+                Bytes::from(reply)
+            }
+        };
+        let outcome = Outcome::Done { revision: self.store.revision(), reply };
+        self.input(client, "gets an answer", RecipeInput::Outcome { request, outcome })
+    }
+
+    /// The first request of a client is executed, but its answer is lost. The repetition gets the brief form of it.
+    fn answer_briefly(&mut self, client: usize) -> &mut Self {
+        let (request, _, payload) = self.clients[client].requests.remove(0);
+        let (reply, mut brief) = (self.execute(&payload), Vec::new());
+        self.store.abridge(&reply, &mut brief);
+        let outcome = Outcome::Done { revision: self.store.revision(), reply: Bytes::from(brief) };
+        self.input(client, "gets a brief answer", RecipeInput::Outcome { request, outcome })
+    }
+
+    /// All requests of a client are executed and answered.
+    fn settle(&mut self, client: usize) -> &mut Self {
+        while !self.clients[client].requests.is_empty() {
+            self.answer(client);
+        }
+        self
+    }
+
+    /// The first request of a client gets no answer. It may have been executed.
+    fn lose(&mut self, client: usize, executed: bool) -> &mut Self {
+        let (request, _, payload) = self.clients[client].requests.remove(0);
+        if executed {
+            self.execute(&payload);
+        }
+        let outcome = Outcome::Unknown { why: WhyUnknown::Deadline };
+        self.input(client, "gets no answer", RecipeInput::Outcome { request, outcome })
+    }
+
+    /// The first request of a client ends without having been executed.
+    fn not_done(&mut self, client: usize, why: WhyNotDone) -> &mut Self {
+        let (request, ..) = self.clients[client].requests.remove(0);
+        self.input(client, "is told: not done", RecipeInput::Outcome { request, outcome: Outcome::NotDone { why } })
+    }
+
+    fn refuse(&mut self, client: usize) -> &mut Self {
+        self.not_done(client, WhyNotDone::Refused(Refusal::Full { limit: 1000 }))
+    }
+
+    /// A client receives the events of its watch.
+    fn events(&mut self, client: usize) -> &mut Self {
+        let (watch, payload, from) = self.clients[client].watch.as_mut().expect("a watch is open");
+        let mut events = Vec::new();
+        *from = self.store.events(payload, (*from).into(), usize::MAX, &mut events).revision;
+        let (watch, count) = (*watch, List::<Event<'_>>::new(&events).items().count());
+        let payload = Bytes::from(events);
+        self.input(client, &format!("gets {count} events"), RecipeInput::Events { watch, payload })
+    }
+
+    fn release(&mut self, client: usize) -> &mut Self {
+        self.input(client, "releases", RecipeInput::Release)
+    }
+
+    fn proclaim(&mut self, client: usize, value: &'static str) -> &mut Self {
+        self.input(client, &format!("proclaims {value}"), RecipeInput::Proclaim { value: Bytes::from(value) })
+    }
+
+    /// Time passes until the next deadline of a client.
+    fn wake(&mut self, client: usize) -> &mut Self {
+        self.now = self.clients[client].recipe.deadline().expect("it waits for a time");
+        let said = format!("wakes at {}", self.now);
+        self.input(client, &said, RecipeInput::Wake)
+    }
+
+    fn keys(&self) -> Vec<String> {
+        self.store.iter().map(|pair| pair.key.escape_ascii().to_string()).collect()
+    }
+
+    /// Starts the script anew.
+    fn clear(&mut self) -> &mut Self {
+        self.script.clear();
+        self
+    }
+
+    fn check(&mut self, expect: Expect) -> &mut Self {
+        expect.assert_eq(&core::mem::take(&mut self.script));
+        self
+    }
+}
+
+fn name(client: usize) -> char {
+    char::from(b'a' + client as u8)
+}
+
+fn text(output: &RecipeOutput) -> String {
+    match output {
+        RecipeOutput::Submit { ask, payload, deadline, .. } => {
+            let operation = List::<Operation<'_>>::new(payload).items().next().unwrap();
+            format!("{ask:?} until {deadline}: {}", request(&operation))
+        }
+        RecipeOutput::Watch { payload, from, .. } => {
+            let watch = Watch::from_bytes(payload).unwrap();
+            format!("watch {} from {from}", keys(&watch.keys))
+        }
+        RecipeOutput::EndWatch { .. } => "end the watch".to_string(),
+        RecipeOutput::Report(Report::Held(holding)) => format!("held until {}{}", holding.until, fence(holding)),
+        RecipeOutput::Report(Report::InDoubt(holding)) => format!("in doubt until {}{}", holding.until, fence(holding)),
+        RecipeOutput::Report(Report::Leader(Some(leader))) => {
+            format!("the leader is {} with {}", quoted(&leader.fence.key), quoted(&leader.value))
+        }
+        RecipeOutput::Report(report) => format!("{report:?}"),
+        RecipeOutput::Finished => "finished".to_string(),
+    }
+}
+
+fn quoted(bytes: &[u8]) -> String {
+    format!("{}", bytes.escape_ascii())
+}
+
+fn fence(holding: &Holding) -> String {
+    holding.fence.as_ref().map(|fence| format!(" with token {}", fence.token)).unwrap_or_default()
+}
+
+fn keys(keys: &Keys<'_>) -> String {
+    match keys {
+        Keys::One(key) => quoted(key),
+        Keys::Between(first, end) => format!("{}..{}", quoted(first), quoted(end)),
+        Keys::From(first) => format!("{}..", quoted(first)),
+    }
+}
+
+fn request(operation: &Operation<'_>) -> String {
+    match operation {
+        Operation::Range(range) if range.limit == u32::MAX => format!("read {}", keys(&range.keys)),
+        Operation::Range(range) => format!("read {} of {}", range.limit, keys(&range.keys)),
+        Operation::Put(put) => format!("put {}={}", quoted(put.key), quoted(put.value.unwrap())),
+        Operation::If { compares, then, otherwise } => {
+            let list =
+                |list: List<'_, Operation<'_>>| list.items().map(|item| request(&item)).collect::<Vec<_>>().join(", ");
+            let compare = compares.items().next().unwrap();
+            let when = format!("{} has {:?}", keys(&compare.keys), compare.target);
+            format!("if {when} then {} else {}", list(*then), list(*otherwise))
+        }
+        Operation::Grant { ttl, .. } => format!("grant {ttl}"),
+        Operation::Refresh { .. } => "refresh".to_string(),
+        Operation::Revoke { .. } => "revoke".to_string(),
+        other => format!("{other:?}"),
+    }
+}
+
+#[test]
+fn a_free_lock_takes_two_requests_and_its_release_one() {
+    let mut rig = Rig::new();
+    rig.start(claim(Some(Target::lock("lock")), 1)).settle(0).check(expect![[r#"
+        > a starts
+          Write until 3s: grant 9s
+        > a gets an answer
+          Write until 5s: if lock/3384a675465206d8 has Version(0) then put lock/3384a675465206d8=, read 2 of lock/..lock0 else read lock/3384a675465206d8
+        > a gets an answer
+          watch lock/3384a675465206d8 from 3
+          held until 8910ms with token 2
+    "#]]);
+    assert_eq!(rig.keys(), ["lock/3384a675465206d8"], "the lease in lower-case hexadecimal, as in etcd");
+    rig.release(0).settle(0).check(expect![[r#"
+        > a releases
+          Ended(Released)
+          end the watch
+          Write until 5s: revoke
+        > a gets an answer
+          finished
+    "#]]);
+    assert!(rig.store.is_empty() && rig.store.next_expiry().is_none());
+}
+
+#[test]
+fn a_waiter_watches_its_predecessor_and_reads_the_queue_again_when_that_is_gone() {
+    let mut rig = Rig::new();
+    for seed in 1..=3 {
+        rig.start(claim(Some(Target::lock("lock")), seed)).settle(seed as usize - 1);
+    }
+    rig.clear();
+    // The second participant gives up. The third does not mistake that for its own turn.
+    rig.release(1).settle(1).events(2).settle(2).check(expect![[r#"
+        > b releases
+          Ended(Released)
+          end the watch
+          Write until 5s: revoke
+        > b gets an answer
+          finished
+        > c gets 1 events
+          Read(Leader) until 5s: read 2 of lock/..lock0
+        > c gets an answer
+          end the watch
+          watch lock/3384a675465206d8 from 6
+          Waiting { behind: b"lock/3384a675465206d8" }
+    "#]]);
+    rig.release(0).settle(0).events(2).settle(2).check(expect![[r#"
+        > a releases
+          Ended(Released)
+          end the watch
+          Write until 5s: revoke
+        > a gets an answer
+          finished
+        > c gets 1 events
+          Read(Leader) until 5s: read 2 of lock/..lock0
+        > c gets an answer
+          end the watch
+          watch lock/4fbd65da0dde74ae from 7
+          held until 8910ms with token 4
+    "#]]);
+}
+
+#[test]
+fn a_lease_is_in_doubt_after_a_third_without_an_answer_and_lost_at_the_stated_time() {
+    let mut rig = Rig::new();
+    rig.start(claim(None, 1)).settle(0).clear();
+    rig.wake(0).answer(0).wake(0).wake(0).lose(0, false).wake(0).settle(0).check(expect![[r#"
+        > a wakes at 3s
+          Write until 6s: refresh
+        > a gets an answer
+          held until 11910ms
+        > a wakes at 6s
+          Write until 9s: refresh
+        > a wakes at 9s
+          in doubt until 11910ms
+        > a gets no answer
+          Repeating { why: "it was sent, but no answer came in time" }
+          Write until 12s: refresh
+        > a wakes at 11910ms
+          Ended(Lost)
+          Write until 16910ms: revoke
+        > a gets an answer
+        > a gets an answer
+          finished
+    "#]]);
+}
+
+#[test]
+fn after_an_unknown_grant_a_refresh_tells_whether_the_lease_exists() {
+    let mut rig = Rig::new();
+    rig.start(claim(None, 1)).lose(0, true).wake(0).settle(0).check(expect![[r#"
+        > a starts
+          Write until 3s: grant 9s
+        > a gets no answer
+          Repeating { why: "it was sent, but no answer came in time" }
+        > a wakes at 20ms
+          Write until 3020ms: refresh
+        > a gets an answer
+          held until 8930ms
+    "#]]);
+    let mut rig = Rig::new();
+    rig.start(claim(None, 1)).lose(0, false).wake(0).settle(0).check(expect![[r#"
+        > a starts
+          Write until 3s: grant 9s
+        > a gets no answer
+          Repeating { why: "it was sent, but no answer came in time" }
+        > a wakes at 20ms
+          Write until 3020ms: refresh
+        > a gets an answer
+          Write until 3020ms: grant 9s
+        > a gets an answer
+          held until 8930ms
+    "#]]);
+    // A claim that is released before the outcome of its grant waits for it, because the grant might be executed after
+    // the revocation.
+    let mut rig = Rig::new();
+    rig.start(claim(None, 1)).release(0).lose(0, true).wake(0).settle(0).check(expect![[r#"
+        > a starts
+          Write until 3s: grant 9s
+        > a releases
+          Ended(Released)
+        > a gets no answer
+          Repeating { why: "it was sent, but no answer came in time" }
+        > a wakes at 20ms
+          Write until 5020ms: revoke
+        > a gets an answer
+          finished
+    "#]]);
+    assert_eq!(rig.store.next_expiry(), None);
+}
+
+#[test]
+fn a_key_without_a_lease_is_an_error_that_names_it() {
+    let mut rig = Rig::new();
+    rig.change(Operation::put(b"lock/forgotten", b"")).start(claim(Some(Target::lock("lock")), 1)).settle(0);
+    assert_eq!(rig.keys(), ["lock/forgotten"]);
+    rig.check(expect![[r#"
+        > a starts
+          Write until 3s: grant 9s
+        > a gets an answer
+          Write until 5s: if lock/3384a675465206d8 has Version(0) then put lock/3384a675465206d8=, read 2 of lock/..lock0 else read lock/3384a675465206d8
+        > a gets an answer
+          Ended(Failed("the keys below \"lock/\" hold other data: \"lock/forgotten\" has no lease. Use another name, such as \"lock.lock\""))
+          Write until 5s: revoke
+        > a gets an answer
+          finished
+    "#]]);
+}
+
+#[test]
+fn a_holder_whose_key_is_deleted_has_lost() {
+    let mut rig = Rig::new();
+    rig.start(claim(Some(Target::lock("lock")), 1)).settle(0).clear();
+    let key = rig.store.iter().next().unwrap().key.to_vec();
+    rig.change(Operation::delete(&key)).events(0).settle(0).check(expect![[r#"
+        > a gets 1 events
+          Read(Leader) until 5s: read 2 of lock/..lock0
+        > a gets an answer
+          end the watch
+          Ended(Lost)
+          Write until 5s: revoke
+        > a gets an answer
+          finished
+    "#]]);
+}
+
+#[test]
+fn a_waiter_whose_lease_has_ended_queues_again() {
+    let mut rig = Rig::new();
+    for seed in 1..=2 {
+        rig.start(claim(Some(Target::lock("lock")), seed)).settle(seed as usize - 1);
+    }
+    let lease = rig.store.iter().max_by_key(|pair| pair.marks.created).unwrap().marks.lease;
+    rig.change(Operation::Revoke { lease }).clear();
+    rig.wake(1).settle(1).check(expect![[r#"
+        > b wakes at 3s
+          Write until 6s: refresh
+        > b gets an answer
+          end the watch
+          Write until 6s: grant 9s
+        > b gets an answer
+          Write until 8s: if lock/4632fc64c2da3298 has Version(0) then put lock/4632fc64c2da3298=, read 2 of lock/..lock0 else read lock/4632fc64c2da3298
+        > b gets an answer
+          watch lock/3384a675465206d8 from 6
+    "#]]);
+}
+
+#[test]
+fn waiting_ends_at_the_time_limit_and_leaves_no_key() {
+    let mut rig = Rig::new();
+    rig.start(claim(Some(Target::lock("lock")), 1)).settle(0);
+    let options = ClaimOptions { target: Some(Target::lock("lock")), ttl: TTL, give_up: Time::ZERO + Span::secs(2) };
+    rig.start(Claim::new(options, 2)).settle(1).clear();
+    rig.wake(1).settle(1).check(expect![[r#"
+        > b wakes at 2s
+          Ended(GivenUp)
+          end the watch
+          Write until 7s: revoke
+        > b gets an answer
+          finished
+    "#]]);
+    assert_eq!(rig.keys().len(), 1);
+}
+
+#[test]
+fn a_semaphore_admits_as_many_as_it_has_permits() {
+    let mut rig = Rig::new();
+    for seed in 1..=4 {
+        rig.start(claim(Some(Target::semaphore("pool", 2)), seed)).settle(seed as usize - 1);
+    }
+    rig.clear().release(0).settle(0);
+    for client in [2, 3] {
+        rig.events(client).settle(client);
+    }
+    rig.check(expect![[r#"
+        > a releases
+          Ended(Released)
+          end the watch
+          Write until 5s: revoke
+        > a gets an answer
+          finished
+        > c gets 1 events
+          Read(Leader) until 5s: read 3 of pool/..pool0
+        > c gets an answer
+          end the watch
+          watch pool/4fbd65da0dde74ae-of-2 from 7
+          held until 8910ms with token 4
+        > d gets 0 events
+    "#]]);
+}
+
+#[test]
+fn a_claim_with_other_permits_than_the_holders_fails() {
+    for (held, asked) in [(1, 5), (5, 1), (5, 2), (2, 5)] {
+        let mut rig = Rig::new();
+        for seed in 0..3 {
+            rig.start(claim(Some(Target::semaphore("pool", held)), seed)).settle(seed as usize);
+        }
+        rig.clear().start(claim(Some(Target::semaphore("pool", asked)), 3)).settle(3);
+        assert!(rig.script.contains(&format!("the number of permits is {held} for the holder")), "{}", rig.script);
+        assert!(!rig.script.contains("held until"), "{}", rig.script);
+        assert_eq!(rig.keys().len(), 3);
+    }
+}
+
+#[test]
+fn a_claim_behind_one_with_wrong_permits_waits_until_that_has_left() {
+    let mut rig = Rig::new();
+    rig.start(claim(Some(Target::semaphore("pool", 3)), 1)).settle(0);
+    rig.start(claim(Some(Target::lock("pool")), 2)).answer(1).answer(1);
+    rig.clear().start(claim(Some(Target::semaphore("pool", 3)), 3)).settle(2);
+    assert!(rig.script.contains("Waiting") && !rig.script.contains("held until"), "{}", rig.script);
+    rig.settle(1).clear().events(2).settle(2);
+    assert!(rig.script.contains("held until"), "{}", rig.script);
+}
+
+#[test]
+fn an_observer_reports_leaders_and_their_values() {
+    let mut rig = Rig::new();
+    rig.start(Observer::new(b"election")).settle(0);
+    rig.start(claim(Some(Target::election("election", "one")), 1)).settle(1).clear();
+    rig.events(0).settle(0).release(1).settle(1).events(0).settle(0).release(0).check(expect![[r#"
+        > a gets 1 events
+          Read(Leader) until 5s: read 1 of election/..election0
+        > a gets an answer
+          end the watch
+          watch election/3384a675465206d8 from 3
+          the leader is election/3384a675465206d8 with one
+        > b releases
+          Ended(Released)
+          end the watch
+          Write until 5s: revoke
+        > b gets an answer
+          finished
+        > a gets 1 events
+          Read(Leader) until 5s: read 1 of election/..election0
+        > a gets an answer
+          end the watch
+          watch election/..election0 from 4
+          Leader(None)
+        > a releases
+          Ended(Released)
+          end the watch
+          finished
+    "#]]);
+}
+
+#[test]
+fn a_late_repetition_does_not_bring_back_a_leaders_old_value() {
+    let mut rig = Rig::new();
+    rig.start(claim(Some(Target::election("election", "one")), 1)).settle(0).clear();
+    rig.proclaim(0, "two");
+    let late = rig.clients[0].requests[0].2.clone();
+    rig.lose(0, false).wake(0).settle(0).proclaim(0, "three").lose(0, true).wake(0).settle(0);
+    rig.execute(&late);
+    assert_eq!(rig.store.iter().next().unwrap().value, b"three");
+    rig.check(expect![[r#"
+        > a proclaims two
+          Write until 5s: if election/3384a675465206d8 has Modified(2) then put election/3384a675465206d8=two else read election/3384a675465206d8
+        > a gets no answer
+          Repeating { why: "it was sent, but no answer came in time" }
+        > a wakes at 20ms
+          Write until 5020ms: if election/3384a675465206d8 has Modified(2) then put election/3384a675465206d8=two else read election/3384a675465206d8
+        > a gets an answer
+          Proclaimed { revision: 3 }
+        > a proclaims three
+          Write until 5020ms: if election/3384a675465206d8 has Modified(3) then put election/3384a675465206d8=three else read election/3384a675465206d8
+        > a gets no answer
+          Repeating { why: "it was sent, but no answer came in time" }
+        > a wakes at 40ms
+          Write until 5040ms: if election/3384a675465206d8 has Modified(3) then put election/3384a675465206d8=three else read election/3384a675465206d8
+        > a gets an answer
+          Proclaimed { revision: 4 }
+    "#]]);
+}
+
+#[test]
+fn a_leader_whose_new_value_is_refused_leads_on_with_the_value_before() {
+    let mut rig = Rig::new();
+    rig.start(claim(Some(Target::election("election", "one")), 1)).settle(0).clear();
+    rig.proclaim(0, "two").refuse(0).proclaim(0, "three").settle(0).check(expect![[r#"
+        > a proclaims two
+          Write until 5s: if election/3384a675465206d8 has Modified(2) then put election/3384a675465206d8=two else read election/3384a675465206d8
+        > a is told: not done
+          NotProclaimed { why: Full { limit: 1000 } }
+        > a proclaims three
+          Write until 5s: if election/3384a675465206d8 has Modified(2) then put election/3384a675465206d8=three else read election/3384a675465206d8
+        > a gets an answer
+          Proclaimed { revision: 3 }
+    "#]]);
+    assert_eq!(rig.store.iter().next().unwrap().value, b"three");
+}
+
+#[test]
+fn a_refused_value_does_not_appear_later_by_an_attempt_that_was_lost() {
+    for is_executed in [false, true] {
+        let mut rig = Rig::new();
+        rig.start(claim(Some(Target::election("election", "one")), 1)).settle(0).clear();
+        rig.proclaim(0, "two");
+        let late = rig.clients[0].requests[0].2.clone();
+        rig.lose(0, is_executed).wake(0).refuse(0).check(expect![[r#"
+            > a proclaims two
+              Write until 5s: if election/3384a675465206d8 has Modified(2) then put election/3384a675465206d8=two else read election/3384a675465206d8
+            > a gets no answer
+              Repeating { why: "it was sent, but no answer came in time" }
+            > a wakes at 20ms
+              Write until 5020ms: if election/3384a675465206d8 has Modified(2) then put election/3384a675465206d8=two else read election/3384a675465206d8
+            > a is told: not done
+              Write until 5020ms: if election/3384a675465206d8 has Modified(2) then put election/3384a675465206d8=one else read election/3384a675465206d8
+        "#]]);
+        rig.settle(0);
+        rig.execute(&late);
+        let value = rig.store.iter().next().unwrap().value;
+        if is_executed {
+            assert_eq!(value, b"two");
+            rig.check(expect![[r#"
+                > a gets an answer
+                  Proclaimed { revision: 3 }
+            "#]]);
+        } else {
+            assert_eq!(value, b"one");
+            rig.check(expect![[r#"
+                > a gets an answer
+                  NotProclaimed { why: Full { limit: 1000 } }
+            "#]]);
+        }
+    }
+}
+
+#[test]
+fn a_request_whose_results_were_lost_is_repeated() {
+    let mut rig = Rig::new();
+    rig.start(claim(Some(Target::lock("lock")), 1)).answer(0).clear();
+    rig.answer_briefly(0).wake(0).settle(0).check(expect![[r#"
+        > a gets a brief answer
+          Repeating { why: "done; the results were too long to be kept until the request was repeated" }
+        > a wakes at 20ms
+          Write until 5020ms: if lock/3384a675465206d8 has Version(0) then put lock/3384a675465206d8=, read 2 of lock/..lock0 else read lock/3384a675465206d8
+        > a gets an answer
+          Read(Leader) until 5020ms: read 2 of lock/..lock0
+        > a gets an answer
+          watch lock/3384a675465206d8 from 3
+          held until 8910ms with token 2
+    "#]]);
+}
+
+#[test]
+fn a_claim_survives_an_outage_in_which_only_another_cluster_answers() {
+    let mut rig = Rig::new();
+    rig.start(claim(Some(Target::lock("lock")), 1)).settle(0);
+    rig.start(claim(Some(Target::lock("lock")), 2)).settle(1).clear();
+    for client in [0, 1] {
+        rig.wake(client).not_done(client, WhyNotDone::OtherCluster("e3 belongs to cluster 7".into()));
+        rig.wake(client).settle(client);
+    }
+    rig.check(expect![[r#"
+        > a wakes at 3s
+          Write until 6s: refresh
+        > a is told: not done
+          Repeating { why: "e3 belongs to cluster 7" }
+        > a wakes at 3020ms
+          Write until 6020ms: refresh
+        > a gets an answer
+          held until 11930ms with token 2
+        > b wakes at 3s
+          Write until 6s: refresh
+        > b is told: not done
+          Repeating { why: "e3 belongs to cluster 7" }
+        > b wakes at 3020ms
+          Write until 6020ms: refresh
+        > b gets an answer
+    "#]]);
+}

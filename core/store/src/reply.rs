@@ -1,0 +1,564 @@
+//! The store's replies, and their encoding.
+//!
+//! ```text
+//! reply    00  outcome*                                        one for each operation, in their order
+//!          01  problem                                         the request was refused and changed nothing
+//!          02  done u8  held u8                                brief form of one of these
+//! outcome  01  count u64  entry*  more u8  next                range
+//!          02  entry*                                          put; the previous entry, if it was asked for
+//!          03  count u64  entry*  more u8  next                delete; the deleted entries, if they were asked for
+//!          04  number i64                                      increment; the new value
+//!          05  key                                             sequential put; the key
+//!          06  held u8  outcome*                               transaction; the outcomes of the branch
+//!          07  lease u64  ttl u64                              lease granted
+//!          08  ttl u64 *                                       leases refreshed; 0 for those that do not exist
+//!          09  lease u64  ttl u64  left u64  key*              a lease
+//!          0a  more u8  lease u64 *                            ids of leases
+//!          0b                                                  done, with nothing to tell
+//! entry    key  value  created u64  modified u64  version u64  lease u64
+//! ```
+//! A list has a length (u32) in bytes before it.
+
+use super::{
+    codec::{Cursor, Item, List, push_bytes, push_words},
+    read::REQUEST_VISITED_MAX,
+    watch::DELETIONS_MAX,
+};
+use alloc::{boxed::Box, vec::Vec};
+use core::fmt;
+use iosdb_core::{
+    ids::{LeaseId, Revision},
+    time::Span,
+};
+
+/// Maximum bytes of entries in one reply. A range that does not fit says where to go on.
+pub const REPLY_MAX: usize = 2 << 20;
+
+/// What the store knows of a key besides its value.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Marks {
+    /// The revision at which the key was created.
+    pub created: Revision,
+    /// The revision of its last write.
+    pub modified: Revision,
+    /// Number of writes since it was created.
+    pub version: u64,
+    /// The lease that deletes it, or [`LeaseId::NONE`].
+    pub lease: LeaseId,
+}
+
+/// A key with its value.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Pair<'a> {
+    pub key: &'a [u8],
+    /// Empty if only keys were asked for.
+    pub value: &'a [u8],
+    pub marks: Marks,
+}
+
+/// Encoded bytes of a pair besides its key and value.
+pub(super) const PAIR_MIN: usize = 40;
+
+impl Pair<'_> {
+    fn encoded_len(&self) -> usize {
+        PAIR_MIN + self.key.len() + self.value.len()
+    }
+}
+
+impl<'a> Item<'a> for Pair<'a> {
+    fn encode(&self, out: &mut Vec<u8>) {
+        push_bytes(out, self.key);
+        push_bytes(out, self.value);
+        self.marks.encode(out);
+    }
+
+    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
+        Some(Pair { key: from.bytes()?, value: from.bytes()?, marks: Marks::decode(from)? })
+    }
+}
+
+impl Item<'_> for Marks {
+    fn encode(&self, out: &mut Vec<u8>) {
+        push_words(out, [self.created.0, self.modified.0, self.version, self.lease.0]);
+    }
+
+    fn decode(from: &mut Cursor<'_>) -> Option<Self> {
+        let (created, modified) = (Revision(from.u64()?), Revision(from.u64()?));
+        Some(Marks { created, modified, version: from.u64()?, lease: LeaseId(from.u64()?) })
+    }
+}
+
+impl Item<'_> for Span {
+    fn encode(&self, out: &mut Vec<u8>) {
+        push_words(out, [self.0]);
+    }
+
+    fn decode(from: &mut Cursor<'_>) -> Option<Self> {
+        from.u64().map(Span)
+    }
+}
+
+/// The result of one operation.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Outcome<'a> {
+    /// Range: the keys.
+    Found(Found<'a>),
+    /// Put: the value was written.
+    Written {
+        /// The entry before, if it was asked for and existed.
+        previous: Option<Pair<'a>>,
+    },
+    /// Delete: these keys do not exist any more.
+    Deleted(Found<'a>),
+    /// Increment: the new value.
+    Number(i64),
+    /// Sequential put: the key that was created.
+    Named(&'a [u8]),
+    Branch {
+        /// Whether all compares held.
+        held: bool,
+        /// The outcomes of the operations that were executed.
+        outcomes: Vec<Outcome<'a>>,
+    },
+    Granted {
+        lease: LeaseId,
+        ttl: Span,
+    },
+    /// Leases refreshed: the time to live of each, and 0 if it does not exist.
+    Refreshed(List<'a, Span>),
+    Lease {
+        lease: LeaseId,
+        ttl: Span,
+        /// The time left until the lease ends, at the log time of the last batch.
+        left: Span,
+        keys: List<'a, &'a [u8]>,
+    },
+    Leases {
+        leases: List<'a, LeaseId>,
+        /// Whether there are more after these.
+        more: bool,
+    },
+    /// Revocation, compaction, or a raised revision.
+    Done,
+}
+
+/// Keys that were found or deleted.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Found<'a> {
+    /// Their number, even if only that was asked for.
+    pub count: u64,
+    pub pairs: List<'a, Pair<'a>>,
+    /// Whether there are more: the limit, or what fits into a reply, was reached.
+    pub more: bool,
+    /// The key from which to go on, if there are more and the result is in the order of keys.
+    pub next: &'a [u8],
+}
+
+impl<'a> Found<'a> {
+    /// The first pair.
+    pub fn first(&self) -> Option<Pair<'a>> {
+        self.pairs.items().next()
+    }
+}
+
+/// A decoded reply.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Reply<'a> {
+    /// One outcome for each operation.
+    Outcomes(Vec<Outcome<'a>>),
+    /// The whole request was refused, and changed nothing.
+    Refused(Problem),
+    /// This answers a repetition of a request. The first reply was lost on its way, and was too long to be kept.
+    Brief(Brief),
+}
+
+/// The brief form of a reply that was too long to be kept.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Brief {
+    /// The request was refused and changed nothing. The reason is lost.
+    Refused,
+    /// The request was executed, at the revision of this answer. Its results are lost, except for this:
+    Done {
+        /// Whether the conditions of all its transactions held. Those inside of other transactions do not count.
+        held: bool,
+    },
+}
+
+/// The reason why a request was refused when it was executed.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Problem {
+    /// The bytes are not a valid request, although they have passed the proposing node.
+    Malformed,
+    /// The request writes this key twice.
+    Twice(Box<[u8]>),
+    /// The key does not exist, and its value or lease is to be kept.
+    Missing(Box<[u8]>),
+    /// The value of this key is not a decimal number of 64 bits.
+    NotANumber(Box<[u8]>),
+    /// The sum is beyond 64 bits.
+    Overflow(Box<[u8]>),
+    /// The lease does not exist, or its time is over.
+    NoLease(LeaseId),
+    /// The id is taken.
+    LeaseExists(LeaseId),
+    /// The revision is no longer known. This is the oldest one that is.
+    Compacted(Revision),
+    /// The revision is in the future. This is the current one.
+    Future(Revision),
+    /// The request visits too many keys, its result does not fit into a reply, or it deletes more than a watch can be
+    /// told at once.
+    TooLarge,
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Problem::Malformed => f.write_str("the bytes are not a request of the store"),
+            Problem::Twice(key) => write!(f, "the request writes \"{}\" twice", key.escape_ascii()),
+            Problem::Missing(key) => write!(f, "\"{}\" does not exist", key.escape_ascii()),
+            Problem::NotANumber(key) => {
+                write!(f, "the value of \"{}\" is not a whole number of 64 bits", key.escape_ascii())
+            }
+            Problem::Overflow(key) => write!(f, "the sum for \"{}\" is beyond 64 bits", key.escape_ascii()),
+            Problem::NoLease(lease) => write!(f, "lease {lease} has ended or never existed"),
+            Problem::LeaseExists(lease) => write!(f, "lease {lease} exists already"),
+            Problem::Compacted(oldest) => {
+                write!(f, "that revision is compacted; the oldest one that can be read is {oldest}")
+            }
+            Problem::Future(current) => write!(f, "that revision is in the future; the current one is {current}"),
+            Problem::TooLarge => f.write_str(
+                "the request concerns too many keys or bytes at once; divide it, set limits, or read without writing \
+                 and in the order of keys",
+            ),
+        }
+    }
+}
+
+impl fmt::Display for Brief {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Brief::Refused => "not done; the reason was too long to be kept until the request was repeated",
+            Brief::Done { held: true } => "done; the results were too long to be kept until the request was repeated",
+            Brief::Done { held: false } => {
+                "done, but a condition did not hold; the results were too long to be kept until the request was \
+                 repeated"
+            }
+        })
+    }
+}
+
+impl Item<'_> for Problem {
+    fn encode(&self, out: &mut Vec<u8>) {
+        let (tag, key, number): (u8, &[u8], u64) = match self {
+            Problem::Malformed => (0, b"", 0),
+            Problem::Twice(key) => (1, key, 0),
+            Problem::Missing(key) => (2, key, 0),
+            Problem::NotANumber(key) => (3, key, 0),
+            Problem::Overflow(key) => (4, key, 0),
+            Problem::NoLease(lease) => (5, b"", lease.0),
+            Problem::LeaseExists(lease) => (6, b"", lease.0),
+            Problem::Compacted(revision) => (7, b"", revision.0),
+            Problem::Future(revision) => (8, b"", revision.0),
+            Problem::TooLarge => (9, b"", 0),
+        };
+        out.push(tag);
+        push_bytes(out, key);
+        push_words(out, [number]);
+    }
+
+    fn decode(from: &mut Cursor<'_>) -> Option<Self> {
+        let (tag, key, number) = (from.u8()?, Box::from(from.bytes()?), from.u64()?);
+        Some(match tag {
+            0 => Problem::Malformed,
+            1 => Problem::Twice(key),
+            2 => Problem::Missing(key),
+            3 => Problem::NotANumber(key),
+            4 => Problem::Overflow(key),
+            5 => Problem::NoLease(LeaseId(number)),
+            6 => Problem::LeaseExists(LeaseId(number)),
+            7 => Problem::Compacted(Revision(number)),
+            8 => Problem::Future(Revision(number)),
+            9 => Problem::TooLarge,
+            _ => return None,
+        })
+    }
+}
+
+/// The error for bytes that are not a valid reply.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct BadReply;
+
+impl fmt::Display for BadReply {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("the bytes are not a reply of the key-value store")
+    }
+}
+
+impl core::error::Error for BadReply {}
+
+const OUTCOMES: u8 = 0;
+const PROBLEM: u8 = 1;
+const BRIEF: u8 = 2;
+
+const FOUND: u8 = 1;
+const WRITTEN: u8 = 2;
+const DELETED: u8 = 3;
+const NUMBER: u8 = 4;
+const NAMED: u8 = 5;
+const BRANCH: u8 = 6;
+const GRANTED: u8 = 7;
+const REFRESHED: u8 = 8;
+const LEASE: u8 = 9;
+const LEASES: u8 = 10;
+const DONE: u8 = 11;
+
+impl<'a> Reply<'a> {
+    /// Decodes a reply. Keys and values are slices of `bytes`.
+    pub fn decode(bytes: &'a [u8]) -> Result<Self, BadReply> {
+        let mut from = Cursor::new(bytes);
+        let reply = match from.u8() {
+            Some(OUTCOMES) => outcomes(&mut from, super::request::DEPTH_MAX).map(Reply::Outcomes),
+            Some(PROBLEM) => Problem::decode(&mut from).map(Reply::Refused),
+            Some(BRIEF) => brief(&mut from).map(Reply::Brief),
+            _ => None,
+        };
+        reply.filter(|_| from.is_empty()).ok_or(BadReply)
+    }
+}
+
+fn brief(from: &mut Cursor<'_>) -> Option<Brief> {
+    match (from.flag()?, from.flag()?) {
+        (true, held) => Some(Brief::Done { held }),
+        (false, false) => Some(Brief::Refused),
+        (false, true) => None,
+    }
+}
+
+/// Appends the brief form of a reply.
+pub(super) fn abridge(reply: &[u8], brief: &mut Vec<u8>) {
+    let (done, held) = match Reply::decode(reply).expect("the store wrote it") {
+        Reply::Outcomes(outcomes) => {
+            (true, !outcomes.iter().any(|outcome| matches!(outcome, Outcome::Branch { held: false, .. })))
+        }
+        Reply::Refused(_) | Reply::Brief(Brief::Refused) => (false, false),
+        Reply::Brief(Brief::Done { held }) => (true, held),
+    };
+    brief.extend_from_slice(&[BRIEF, u8::from(done), u8::from(held)]);
+}
+
+/// Decodes outcomes up to the end of the bytes. `depth` is how deep branches may still be nested.
+fn outcomes<'a>(from: &mut Cursor<'a>, depth: usize) -> Option<Vec<Outcome<'a>>> {
+    let mut outcomes = Vec::new();
+    while !from.is_empty() {
+        outcomes.push(outcome(from, depth)?);
+    }
+    Some(outcomes)
+}
+
+fn outcome<'a>(from: &mut Cursor<'a>, depth: usize) -> Option<Outcome<'a>> {
+    Some(match from.u8()? {
+        FOUND => Outcome::Found(found(from)?),
+        WRITTEN => Outcome::Written { previous: list(from)?.items().next() },
+        DELETED => Outcome::Deleted(found(from)?),
+        NUMBER => Outcome::Number(from.u64()?.cast_signed()),
+        NAMED => Outcome::Named(from.bytes()?),
+        BRANCH => Outcome::Branch {
+            held: from.flag()?,
+            outcomes: outcomes(&mut Cursor::new(from.bytes()?), depth.checked_sub(1)?)?,
+        },
+        GRANTED => Outcome::Granted { lease: LeaseId(from.u64()?), ttl: Span(from.u64()?) },
+        REFRESHED => Outcome::Refreshed(list(from)?),
+        LEASE => Outcome::Lease {
+            lease: LeaseId(from.u64()?),
+            ttl: Span(from.u64()?),
+            left: Span(from.u64()?),
+            keys: list(from)?,
+        },
+        LEASES => Outcome::Leases { more: from.flag()?, leases: list(from)? },
+        DONE => Outcome::Done,
+        _ => return None,
+    })
+}
+
+fn found<'a>(from: &mut Cursor<'a>) -> Option<Found<'a>> {
+    Some(Found { count: from.u64()?, pairs: list(from)?, more: from.flag()?, next: from.bytes()? })
+}
+
+fn list<'a, T: Item<'a>>(from: &mut Cursor<'a>) -> Option<List<'a, T>> {
+    Some(List::new(from.bytes()?)).filter(|list| list.is_valid())
+}
+
+/// Writes the reply to one request.
+pub(super) struct Writer<'a> {
+    out: &'a mut Vec<u8>,
+    /// Where the reply starts.
+    start: usize,
+    /// Bytes left for entries.
+    room: usize,
+    /// Number of keys that the request may still look at.
+    visits: usize,
+    /// Bytes of events that it may still cause by deletions.
+    deletions: usize,
+}
+
+impl<'a> Writer<'a> {
+    pub fn new(out: &'a mut Vec<u8>) -> Self {
+        let start = out.len();
+        out.push(OUTCOMES);
+        Self { out, start, room: REPLY_MAX, visits: REQUEST_VISITED_MAX, deletions: DELETIONS_MAX }
+    }
+
+    /// Replaces everything that was written by the reason for a refusal.
+    pub fn refuse(self, problem: &Problem) {
+        self.out.truncate(self.start);
+        self.out.push(PROBLEM);
+        problem.encode(self.out);
+    }
+
+    /// Takes bytes from what the result may still have.
+    pub fn take_room(&mut self, bytes: usize) -> Result<(), Problem> {
+        self.room = self.room.checked_sub(bytes).ok_or(Problem::TooLarge)?;
+        Ok(())
+    }
+
+    /// Counts a key that the request looks at.
+    pub fn visit(&mut self) -> Result<(), Problem> {
+        self.visits = self.visits.checked_sub(1).ok_or(Problem::TooLarge)?;
+        Ok(())
+    }
+
+    /// Counts deletions whose events have this many bytes.
+    pub fn delete(&mut self, event_bytes: usize) -> Result<(), Problem> {
+        self.deletions = self.deletions.checked_sub(event_bytes).ok_or(Problem::TooLarge)?;
+        Ok(())
+    }
+
+    pub fn written(&mut self, previous: Option<Pair<'_>>) -> Result<(), Problem> {
+        let Some(pair) = previous else {
+            self.out.extend_from_slice(&[WRITTEN, 0, 0, 0, 0]);
+            return Ok(());
+        };
+        self.take_room(pair.encoded_len())?;
+        self.out.push(WRITTEN);
+        self.list(|writer| pair.encode(writer.out));
+        Ok(())
+    }
+
+    pub fn number(&mut self, number: i64) {
+        self.out.push(NUMBER);
+        push_words(self.out, [number.cast_unsigned()]);
+    }
+
+    pub fn named(&mut self, key: &[u8]) {
+        self.out.push(NAMED);
+        push_bytes(self.out, key);
+    }
+
+    pub fn granted(&mut self, lease: LeaseId, ttl: Span) {
+        self.out.push(GRANTED);
+        push_words(self.out, [lease.0, ttl.0]);
+    }
+
+    pub fn done(&mut self) {
+        self.out.push(DONE);
+    }
+
+    /// The outcomes that `write` adds belong to a branch of a transaction.
+    pub fn branch<T>(&mut self, held: bool, write: impl FnOnce(&mut Self) -> T) -> T {
+        self.out.extend_from_slice(&[BRANCH, u8::from(held)]);
+        self.list(write)
+    }
+
+    pub fn refreshed(&mut self, ttls: impl Iterator<Item = Span>) {
+        self.out.push(REFRESHED);
+        self.list(|writer| ttls.for_each(|ttl| ttl.encode(writer.out)));
+    }
+
+    pub fn lease<'k>(
+        &mut self,
+        [lease, ttl, left]: [u64; 3],
+        mut keys: impl Iterator<Item = &'k [u8]>,
+    ) -> Result<(), Problem> {
+        self.out.push(LEASE);
+        push_words(self.out, [lease, ttl, left]);
+        self.list(|writer| {
+            keys.try_for_each(|key| {
+                writer.take_room(4 + key.len())?;
+                key.encode(writer.out);
+                Ok(())
+            })
+        })
+    }
+
+    pub fn leases(&mut self, mut leases: impl Iterator<Item = LeaseId>) {
+        self.out.extend_from_slice(&[LEASES, 0]);
+        let more = self.out.len() - 1;
+        self.list(|writer| {
+            let fitting = writer.room / 8;
+            let start = writer.out.len();
+            leases.by_ref().take(fitting).for_each(|lease| lease.encode(writer.out));
+            writer.room -= writer.out.len() - start;
+        });
+        self.out[more] = u8::from(leases.next().is_some());
+    }
+
+    /// Starts a list of keys that were found, or deleted.
+    pub fn pairs(&mut self, deleted: bool) -> PairsWriter<'_, 'a> {
+        self.out.push(if deleted { DELETED } else { FOUND });
+        let start = self.out.len();
+        self.out.extend_from_slice(&[0; 12]);
+        PairsWriter { writer: self, start, count: 0 }
+    }
+
+    /// Writes the length of what `write` adds before it.
+    fn list<T>(&mut self, write: impl FnOnce(&mut Self) -> T) -> T {
+        let start = self.out.len();
+        self.out.extend_from_slice(&[0; 4]);
+        let result = write(self);
+        let length = u32::try_from(self.out.len() - start - 4).expect("replies are bounded far below 4 GiB");
+        self.out[start..start + 4].copy_from_slice(&length.to_le_bytes());
+        result
+    }
+}
+
+/// Writes the keys of one range or deletion.
+pub(super) struct PairsWriter<'w, 'a> {
+    writer: &'w mut Writer<'a>,
+    /// Where the number of keys and the length of their list are filled in at the end.
+    start: usize,
+    count: u64,
+}
+
+impl PairsWriter<'_, '_> {
+    pub fn count(&self) -> u64 {
+        self.count
+    }
+
+    /// Adds keys to the number only.
+    pub fn count_many(&mut self, keys: u64) {
+        self.count += keys;
+    }
+
+    /// Counts a key that this range looks at, found or not.
+    pub fn visit(&mut self) -> Result<(), Problem> {
+        self.writer.visit()
+    }
+
+    /// Adds a pair, if it fits into the reply.
+    pub fn push(&mut self, pair: Pair<'_>) -> Result<(), Problem> {
+        self.writer.take_room(pair.encoded_len())?;
+        pair.encode(self.writer.out);
+        self.count += 1;
+        Ok(())
+    }
+
+    /// Ends the list. `next` is the key from which to go on, if there are `more`.
+    pub fn end(self, more: bool, next: &[u8]) {
+        let out = &mut *self.writer.out;
+        let length = u32::try_from(out.len() - self.start - 12).expect("replies are bounded far below 4 GiB");
+        out[self.start..self.start + 8].copy_from_slice(&self.count.to_le_bytes());
+        out[self.start + 8..self.start + 12].copy_from_slice(&length.to_le_bytes());
+        out.push(u8::from(more));
+        push_bytes(out, next);
+    }
+}

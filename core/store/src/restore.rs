@@ -1,0 +1,49 @@
+//! The store's part in a [restore](iosdb_core::backup): it forgets its history, and its leases get new ids.
+
+use super::{Entry, History, LeaseId, Marks, Position, Revision, Store, Time, leases::Term};
+use alloc::vec::Vec;
+use core::ops::Bound;
+use iosdb_core::{backup::RestoredLeases, service::snapshot::COUNT_MAX};
+use xxhash_rust::xxh3::xxh3_64;
+
+impl Store {
+    /// The leases that are not over, in the order of their ids.
+    pub fn leases(&self) -> impl Iterator<Item = LeaseId> {
+        self.leases.from(LeaseId::NONE, self.log_time)
+    }
+
+    /// Drops the history, the alarms, and the leases that are over or not wanted. Returns the highest revision or
+    /// counted lease id.
+    pub(super) fn forget_old_cluster(&mut self, leases: RestoredLeases) -> u64 {
+        // A backup has no history, but its entries still name their changes. No new change may get such a position.
+        let changes = self.entries.range(Bound::Unbounded).map(|(_, entry)| entry.change.0);
+        let end = changes.filter(|change| *change < COUNT_MAX).max().map_or(0, |last| last + 1);
+        let until = if leases == RestoredLeases::Drop { Time::NEVER } else { self.log_time };
+        while let Some(lease) = self.leases.overdue(until) {
+            for key in self.leases.end(lease).unwrap_or_default() {
+                self.remove(&key);
+            }
+        }
+        self.history = History::new(Position(end), self.revision);
+        self.alarms.clear();
+        self.revision.0.max(self.leases.counter)
+    }
+
+    /// Continues revisions and lease ids at `first`. Each lease gets a new id and its whole time to live.
+    pub(super) fn continue_at(&mut self, first: u64) {
+        self.revision = Revision(first);
+        self.history.compact(self.revision);
+        self.leases.counter = first;
+        let old: Vec<LeaseId> = self.leases().collect();
+        // All ids are taken before the first lease ends, so none is that of an old lease.
+        let new: Vec<LeaseId> = old.iter().map(|_| self.leases.next_counted()).collect();
+        for (old, lease) in old.into_iter().zip(new) {
+            let Term { ttl, .. } = self.leases.term(old, self.log_time).expect("it is not over");
+            self.leases.grant(lease, Term { ttl, end: self.log_time + ttl });
+            for key in self.leases.end(old).unwrap_or_default() {
+                let Entry { value, marks, change, .. } = self.entries.get(key.as_slice()).expect("it exists").clone();
+                self.replace(&key, Entry::new(xxh3_64(key.as_slice()), value, Marks { lease, ..marks }, change));
+            }
+        }
+    }
+}

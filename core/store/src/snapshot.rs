@@ -1,0 +1,194 @@
+//! Snapshots of the store, part by part.
+//!
+//! ```text
+//! head    00  revision  log time  compacted revision  position of the first change  [next lease id  [alarm...]]
+//! lease   01  id  ttl  end                                                                  in the order of ids
+//! entry   02  created  modified  version  lease  change  key  value                         in the order of keys
+//! change  03  revision  deletes u8  key  had u8  [created modified version lease change  value]   in their order
+//! ```
+//! The next lease id is 0 unless the cluster was restored. Numbers have 64 bits,
+//! keys have their length before them, and a value takes the rest of its part.
+
+use super::{
+    Alarm, Capture, Captured, Entry, LeaseId, Marks, Revision, Store, Time,
+    codec::{Cursor, Item, push_bytes, push_words},
+    history::{Change, History, Position},
+    key::Key,
+    leases::{TTL_MAX, Term},
+};
+use alloc::{boxed::Box, vec::Vec};
+use core::ops::{Bound, Range};
+use iosdb_core::{service::snapshot::COUNT_MAX, time::Span};
+use xxhash_rust::xxh3::xxh3_64;
+
+const HEAD: u8 = 0;
+const LEASE: u8 = 1;
+const ENTRY: u8 = 2;
+const CHANGE: u8 = 3;
+
+/// Whether a part has the form of the store's first one.
+pub(crate) fn is_head(part: &[u8]) -> bool {
+    let is_long_form = part.len().checked_sub(1 + 5 * 8).is_some_and(|alarms| alarms.is_multiple_of(8 + 1));
+    part.first() == Some(&HEAD) && (part.len() == 1 + 4 * 8 || is_long_form)
+}
+
+/// Whether a part belongs to the history.
+pub(crate) fn is_change(part: &[u8]) -> bool {
+    part.first() == Some(&CHANGE)
+}
+
+/// The progress of a snapshot.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Taking {
+    /// The first part, until it is taken.
+    head: Option<Vec<u8>>,
+    pub entries: Capture<Key, Entry>,
+    /// The changes that are not taken yet.
+    changes: Range<Position>,
+    stage: Stage,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Stage {
+    Leases,
+    Entries,
+    Changes,
+}
+
+impl Store {
+    pub(super) fn begin_snapshot(&mut self) {
+        self.leases.snapshot_begin();
+        self.history.pin();
+        let mut head = Vec::from([HEAD]);
+        let (first, end) = (self.history.first(), self.history.end());
+        push_words(&mut head, [self.revision.0, self.log_time.0, self.history.compacted().0, first.0]);
+        if self.leases.counter > 0 || !self.alarms.is_empty() {
+            push_words(&mut head, [self.leases.counter]);
+            self.alarms.iter().for_each(|alarm| alarm.encode(&mut head));
+        }
+        let entries = Capture::begin();
+        self.taking = Some(Taking { head: Some(head), entries, changes: first..end, stage: Stage::Leases });
+    }
+
+    pub(super) fn next_part(&mut self, part: &mut Vec<u8>) -> Captured {
+        let Some(taking) = &mut self.taking else { return Captured::End };
+        if let Some(head) = taking.head.take() {
+            part.extend_from_slice(&head);
+            return Captured::Taken;
+        }
+        let (captured, next) = match taking.stage {
+            Stage::Leases => {
+                let take = |lease: LeaseId, term: Term| {
+                    part.push(LEASE);
+                    push_words(part, [lease.0, term.ttl.0, term.end.0]);
+                };
+                (self.leases.snapshot_next(take), Stage::Entries)
+            }
+            Stage::Entries => {
+                let first = |from: Bound<&Key>| self.entries.range(from).next();
+                let take = |key: &Key, entry: &Entry| {
+                    part.push(ENTRY);
+                    encode_entry(part, key, entry);
+                };
+                (taking.entries.step(first, take), Stage::Changes)
+            }
+            Stage::Changes => {
+                let Some((_, change)) = self.history.range(taking.changes.clone()).next() else {
+                    self.end_snapshot();
+                    return Captured::End;
+                };
+                taking.changes.start.0 += 1;
+                encode_change(part, change);
+                return Captured::Taken;
+            }
+        };
+        if captured != Captured::End {
+            return captured;
+        }
+        taking.stage = next;
+        Captured::Passed
+    }
+
+    pub(super) fn end_snapshot(&mut self) {
+        self.taking = None;
+        self.leases.snapshot_end();
+        self.history.unpin();
+    }
+
+    /// Restores one part. Returns `None` if no store can have written it.
+    pub(super) fn restore_part(&mut self, part: &[u8]) -> Option<()> {
+        let mut part = Cursor::new(part);
+        let count = |part: &mut Cursor<'_>| part.u64().filter(|count| *count <= COUNT_MAX);
+        match part.u8()? {
+            HEAD => {
+                let (revision, log_time) = (Revision(count(&mut part)?), Time(count(&mut part)?));
+                let (compacted, first) = (Revision(count(&mut part)?), Position(count(&mut part)?));
+                (self.revision, self.log_time) = (revision, log_time);
+                self.history = History::new(first, compacted);
+                if !part.is_empty() {
+                    self.leases.counter = count(&mut part).filter(|counter| *counter > 0 || !part.is_empty())?;
+                }
+                while !part.is_empty() {
+                    self.set_alarm(Alarm::decode(&mut part)?, true)?;
+                }
+                Some(())
+            }
+            LEASE => {
+                let (lease, ttl, end) = (LeaseId(part.u64()?), Span(part.u64()?), Time(count(&mut part)?));
+                if ttl > TTL_MAX || !self.leases.may_restore(lease) {
+                    return None;
+                }
+                self.leases.grant(lease, Term { ttl, end });
+                part.is_empty().then_some(())
+            }
+            ENTRY => {
+                let key = part.bytes()?;
+                let (key_hash, key) = (xxh3_64(key), Key::new(key));
+                let entry = decode_value(key_hash, &mut part)?;
+                let lease = entry.marks.lease;
+                let is_next = self.entries.last_key().is_none_or(|last| *last < key);
+                if !is_next || lease != LeaseId::NONE && !self.leases.exists(lease) {
+                    return None;
+                }
+                self.create(key, key_hash, entry);
+                Some(())
+            }
+            CHANGE => {
+                let (revision, deletes) = (Revision(count(&mut part)?), part.flag()?);
+                let key = part.bytes()?;
+                let before = if part.flag()? { Some(decode_value(xxh3_64(key), &mut part)?) } else { None };
+                let is_whole = part.is_empty() && revision <= self.revision;
+                (is_whole && self.history.restore(revision, Key::new(key), before, deletes)).then_some(())
+            }
+            _ => None,
+        }
+    }
+}
+
+fn encode_entry(part: &mut Vec<u8>, key: &Key, entry: &Entry) {
+    push_bytes(part, key.as_slice());
+    encode_value(part, entry);
+}
+
+fn encode_value(part: &mut Vec<u8>, entry: &Entry) {
+    entry.marks.encode(part);
+    push_words(part, [entry.change.0]);
+    part.extend_from_slice(&entry.value);
+}
+
+fn encode_change(part: &mut Vec<u8>, change: &Change) {
+    part.push(CHANGE);
+    push_words(part, [change.revision.0]);
+    part.push(u8::from(change.deletes));
+    push_bytes(part, change.key.as_slice());
+    part.push(u8::from(change.before.is_some()));
+    if let Some(before) = &change.before {
+        encode_value(part, before);
+    }
+}
+
+fn decode_value(key_hash: u64, part: &mut Cursor<'_>) -> Option<Entry> {
+    let marks = Marks::decode(part).filter(|marks| marks.version <= COUNT_MAX)?;
+    let change = Position(part.u64()?);
+    Some(Entry::new(key_hash, Box::from(part.rest()), marks, change))
+}

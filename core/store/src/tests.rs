@@ -1,0 +1,596 @@
+//! Tests of the store with encoded requests: revisions, atomicity, history, leases, limits, snapshots, invalid bytes.
+
+use super::{
+    codec::encode_list,
+    request::{DEPTH_MAX, OPERATIONS_MAX, encode},
+    *,
+};
+use alloc::{format, string::String, vec};
+use iosdb_core::{ids::Index, time::Span};
+
+mod quota;
+mod random;
+mod restore;
+mod sessions;
+mod snapshot;
+
+const TOO_LARGE: &str = "refused: the request concerns too many keys or bytes at once; divide it, set limits, or read \
+                         without writing and in the order of keys";
+
+/// A store, and the place of its next request in the log.
+#[derive(Default)]
+pub(super) struct Shop {
+    pub store: Store,
+    pub index: u64,
+    pub log_time: Time,
+}
+
+impl Shop {
+    /// Applies a request as a batch of its own, and checks what must hold after any request.
+    pub fn raw(&mut self, request: &[u8]) -> Vec<u8> {
+        self.index += 1;
+        let at = Applied { index: Index(self.index), position: 0, log_time: self.log_time };
+        self.store.advance(&at);
+        let before = self.store.clone();
+        let mut reply = b"earlier".to_vec();
+        self.store.apply(&at, request, &mut reply);
+        let reply = reply.strip_prefix(b"earlier").expect("a reply is appended").to_vec();
+        if matches!(Reply::decode(&reply).unwrap(), Reply::Refused(_)) {
+            // A snapshot in progress may have kept entries that were changed for a moment.
+            assert!(before.taking.is_some() || self.store == before, "a refused request changes nothing");
+            assert_eq!(self.store.fingerprint(), before.fingerprint());
+        }
+        assert_eq!(self.store.fingerprint(), self.store.fingerprint_from_scratch());
+        reply
+    }
+
+    pub fn run(&mut self, operations: &[Operation<'_>]) -> Vec<u8> {
+        self.raw(&encode(operations).unwrap())
+    }
+
+    /// Applies a request with one operation, and returns its result as text.
+    fn one(&mut self, operation: Operation<'_>) -> String {
+        show(&self.run(&[operation]))
+    }
+
+    /// Applies a request and compares the results and the revision.
+    fn check(&mut self, operations: &[Operation<'_>], revision: u64, results: &str) {
+        assert_eq!(show(&self.run(operations)), results, "{operations:?}");
+        assert_eq!(self.store.revision(), Revision(revision), "{operations:?}");
+    }
+}
+
+/// A reply as text: `key=value@created.modified.version`, with `^lease` if there is one.
+pub(super) fn show(reply: &[u8]) -> String {
+    match Reply::decode(reply).unwrap() {
+        Reply::Outcomes(outcomes) => outcomes.iter().map(outcome).collect::<Vec<_>>().join("; "),
+        Reply::Refused(problem) => format!("refused: {problem}"),
+        Reply::Brief(brief) => format!("{brief}"),
+    }
+}
+
+fn outcome(outcome: &Outcome<'_>) -> String {
+    match outcome {
+        Outcome::Found(found) => pairs(found),
+        Outcome::Written { previous } => {
+            format!("ok{}", previous.map(|pair| format!(" {}", one_pair(&pair))).unwrap_or_default())
+        }
+        Outcome::Deleted(found) => format!("deleted {}", pairs(found)),
+        Outcome::Number(number) => format!("{number}"),
+        Outcome::Named(key) => format!("{}", key.escape_ascii()),
+        Outcome::Branch { held, outcomes } => {
+            format!("{held}({})", outcomes.iter().map(self::outcome).collect::<Vec<_>>().join("; "))
+        }
+        Outcome::Granted { lease, ttl } => format!("lease {lease} {ttl}"),
+        Outcome::Refreshed(ttls) => format!("{:?}", ttls.items().map(|ttl| format!("{ttl}")).collect::<Vec<_>>()),
+        Outcome::Lease { lease, ttl, left, keys } => {
+            let keys: Vec<_> = keys.items().map(|key| key.escape_ascii().to_string()).collect();
+            format!("lease {lease} {left} of {ttl}{}", keys.iter().map(|key| format!(" {key}")).collect::<String>())
+        }
+        Outcome::Leases { leases, more } => format!("{:?} {more}", leases.items().collect::<Vec<_>>()),
+        Outcome::Done => String::from("done"),
+    }
+}
+
+fn pairs(found: &Found<'_>) -> String {
+    let mut text: Vec<String> = found.pairs.items().map(|pair| one_pair(&pair)).collect();
+    if text.is_empty() {
+        text.push(format!("{}", found.count));
+    } else {
+        assert_eq!(text.len() as u64, found.count);
+    }
+    if found.more {
+        text.push(format!("more from {}", found.next.escape_ascii()));
+    }
+    text.join(" ")
+}
+
+fn one_pair(Pair { key, value, marks }: &Pair<'_>) -> String {
+    let Marks { created, modified, version, lease } = marks;
+    let lease = if *lease == LeaseId::NONE { String::new() } else { format!("^{lease}") };
+    format!("{}={}@{created}.{modified}.{version}{lease}", key.escape_ascii(), value.escape_ascii())
+}
+
+const fn put<'a>(key: &'a [u8], value: &'a [u8]) -> Operation<'a> {
+    Operation::put(key, value)
+}
+
+const GET: Operation<'_> = Operation::get(b"k");
+const DELETE: Operation<'_> = Operation::delete(b"k");
+const ALL: Operation<'_> = Operation::Range(Range::new(Keys::ALL));
+
+fn at(revision: u64) -> Operation<'static> {
+    Operation::Range(Range { at: Revision(revision), ..Range::new(Keys::ALL) })
+}
+
+#[test]
+fn revisions_and_versions_tell_a_keys_history() {
+    let mut shop = Shop::default();
+    shop.check(&[GET], 1, "0");
+    shop.check(&[put(b"k", b"1")], 2, "ok");
+    shop.check(&[put(b"other", b"1")], 3, "ok");
+    // Writing the current value again counts as a write.
+    shop.check(&[put(b"k", b"1")], 4, "ok");
+    shop.check(&[GET], 4, "k=1@2.4.2");
+    shop.check(&[DELETE], 5, "deleted 1");
+    shop.check(&[DELETE], 5, "deleted 0");
+    // A key that is deleted and put again starts anew.
+    shop.check(&[put(b"k", b"")], 6, "ok");
+    shop.check(&[GET, Operation::count(Keys::ALL)], 6, "k=@6.6.1; 2");
+}
+
+#[test]
+fn a_request_takes_effect_as_a_whole_or_not_at_all() {
+    let mut shop = Shop::default();
+    shop.check(&[GET, put(b"k", b"1"), GET, put(b"l", b"2"), ALL], 2, "0; ok; k=1@2.2.1; ok; k=1@2.2.1 l=2@2.2.1");
+    let twice = "refused: the request writes \"k\" twice";
+    shop.check(&[put(b"k", b"3"), put(b"l", b"3"), put(b"k", b"4")], 2, twice);
+    shop.check(&[put(b"k", b"3"), DELETE], 2, twice);
+    shop.check(&[DELETE, put(b"k", b"3")], 2, twice);
+    shop.check(
+        &[put(b"new", b""), Operation::Increment { key: b"new", by: 1 }],
+        2,
+        "refused: the value of \"new\" is not a whole number of 64 bits",
+    );
+    // The second deletion finds nothing.
+    shop.check(&[DELETE, DELETE], 3, "deleted 1; deleted 0");
+    shop.check(
+        &[put(b"m", b"1"), put(b"k", b"1"), Operation::put(b"m", b"")],
+        3,
+        "refused: the request writes \"m\" twice",
+    );
+    shop.check(&[ALL], 3, "l=2@2.2.1");
+}
+
+#[test]
+fn a_transaction_executes_one_of_its_branches() {
+    let mut shop = Shop::default();
+    let swap = |expected: Compare<'_>, value: &[u8]| {
+        let (compares, then) = (encode_list(&[expected]), encode_list(&[put(b"k", value)]));
+        let otherwise = encode_list(&[GET]);
+        let swap =
+            Operation::If { compares: List::new(&compares), then: List::new(&then), otherwise: List::new(&otherwise) };
+        encode(&[swap]).unwrap()
+    };
+    let compare = |relation, target| Compare { keys: Keys::One(b"k"), relation, target };
+    // An absent key has no value, and all its numbers are 0.
+    for (compare, result) in [
+        (Compare::value(b"k", b""), "false(0)"),
+        (compare(Relation::NotEqual, Target::Value(b"1")), "false(0)"),
+        (compare(Relation::Greater, Target::Modified(Revision(0))), "false(0)"),
+        (Compare::absent(b"k"), "true(ok)"),
+        (Compare::absent(b"k"), "false(k=1@2.2.1)"),
+        (Compare::value(b"k", b"1"), "true(ok)"),
+        (compare(Relation::Less, Target::Value(b"1")), "false(k=1@2.3.2)"),
+        (compare(Relation::Equal, Target::Created(Revision(2))), "true(ok)"),
+        (compare(Relation::Less, Target::Version(3)), "false(k=1@2.4.3)"),
+        (compare(Relation::Equal, Target::Lease(LeaseId::NONE)), "true(ok)"),
+        (Compare { keys: Keys::ALL, relation: Relation::Greater, target: Target::Version(4) }, "false(k=1@2.5.4)"),
+    ] {
+        assert_eq!(show(&shop.raw(&swap(compare, b"1"))), result, "{compare:?}");
+    }
+    // Conditions see the state before the request, whatever it has written until then.
+    let (compares, then) = (encode_list(&[Compare::absent(b"new")]), encode_list(&[put(b"l", b"1")]));
+    let nested = Operation::If { compares: List::new(&compares), then: List::new(&then), otherwise: List::new(b"") };
+    shop.check(&[put(b"new", b"1"), nested], 6, "ok; true(ok)");
+    shop.check(&[DELETE, nested], 7, "deleted 1; false()");
+}
+
+#[test]
+fn writes_may_keep_what_there_is_and_return_it() {
+    let mut shop = Shop::default();
+    let lease = LeaseId(7);
+    shop.check(&[Operation::Grant { lease, ttl: Span::secs(1) }], 1, "lease 7 1s");
+    let full = Put { key: b"k", value: Some(b"1"), lease: Attach::To(lease), previous: true };
+    let keep = |value, lease| Operation::Put(Put { value, lease, ..full });
+    shop.check(&[keep(None, Attach::To(lease))], 1, "refused: \"k\" does not exist");
+    shop.check(&[keep(Some(b"1"), Attach::Keep)], 1, "refused: \"k\" does not exist");
+    shop.check(&[Operation::Put(full)], 2, "ok");
+    shop.check(&[keep(Some(b"2"), Attach::Keep)], 3, "ok k=1@2.2.1^7");
+    shop.check(&[keep(None, Attach::To(LeaseId::NONE))], 4, "ok k=2@2.3.2^7");
+    shop.check(&[GET], 4, "k=2@2.4.3");
+    let delete = Operation::Delete { keys: Keys::ALL, limit: 1, previous: true };
+    shop.check(&[put(b"a", b"1")], 5, "ok");
+    shop.check(&[delete], 6, "deleted a=1@5.5.1 more from k");
+    shop.check(&[delete], 7, "deleted k=2@2.4.3");
+}
+
+#[test]
+fn numbers_are_added_to_and_sequential_keys_are_unique() {
+    let mut shop = Shop::default();
+    let add = |by| Operation::Increment { key: b"k", by };
+    shop.check(&[add(5)], 2, "5");
+    shop.check(&[add(-7)], 3, "-2");
+    shop.check(&[put(b"k", b"9223372036854775807")], 4, "ok");
+    shop.check(&[add(1)], 4, "refused: the sum for \"k\" is beyond 64 bits");
+    shop.check(&[put(b"k", b"1.5")], 5, "ok");
+    shop.check(&[add(1)], 5, "refused: the value of \"k\" is not a whole number of 64 bits");
+    let next = Operation::PutSequential { prefix: b"q/", value: b"", lease: LeaseId::NONE };
+    shop.check(&[next, next], 6, "q/00000000000000060001; q/00000000000000060002");
+}
+
+#[test]
+fn a_range_is_limited_ordered_and_filtered() {
+    let mut shop = Shop::default();
+    for (key, value) in
+        [(&b"b"[..], b"3"), (b"", b"2"), (b"ab", b"1"), (b"a", b"4"), (b"a\xff", b"0"), (b"a\xff\xff", b"9")]
+    {
+        shop.run(&[put(key, value)]);
+    }
+    shop.run(&[put(b"ab", b"5")]);
+    fn keys(range: Range<'_>) -> Operation<'_> {
+        Operation::Range(Range { part: Part::Keys, ..range })
+    }
+    let mut end = Vec::new();
+    let with_a = Range::new(Keys::with_prefix(b"a", b"", &mut end));
+    for (range, result) in [
+        (Range::new(Keys::ALL), "=@3.3.1 a=@5.5.1 ab=@4.8.2 a\\xff=@6.6.1 a\\xff\\xff=@7.7.1 b=@2.2.1"),
+        (with_a, "a=@5.5.1 ab=@4.8.2 a\\xff=@6.6.1 a\\xff\\xff=@7.7.1"),
+        (Range { limit: 4, ..with_a }, "a=@5.5.1 ab=@4.8.2 a\\xff=@6.6.1 a\\xff\\xff=@7.7.1"),
+        (Range { limit: 2, ..with_a }, "a=@5.5.1 ab=@4.8.2 more from a\\xff"),
+        (Range { limit: 0, ..with_a }, "0 more from a"),
+        (Range::new(Keys::Between(b"ab", b"b")), "ab=@4.8.2 a\\xff=@6.6.1 a\\xff\\xff=@7.7.1"),
+        (Range::new(Keys::Between(b"b", b"a")), "0"),
+        (Range { modified: (Revision(7), Revision(8)), ..Range::new(Keys::ALL) }, "ab=@4.8.2 a\\xff\\xff=@7.7.1"),
+        (Range { created: (Revision(0), Revision(3)), ..Range::new(Keys::ALL) }, "=@3.3.1 b=@2.2.1"),
+        (
+            Range { order: Order { by: By::Modified, descending: true }, limit: 2, ..with_a },
+            "ab=@4.8.2 a\\xff\\xff=@7.7.1 more from ",
+        ),
+        (
+            Range { order: Order { by: By::Value, descending: false }, limit: 9, ..with_a },
+            "a\\xff=@6.6.1 a=@5.5.1 ab=@4.8.2 a\\xff\\xff=@7.7.1",
+        ),
+        (
+            Range { order: Order { by: By::Key, descending: true }, limit: 9, ..with_a },
+            "a\\xff\\xff=@7.7.1 a\\xff=@6.6.1 ab=@4.8.2 a=@5.5.1",
+        ),
+    ] {
+        assert_eq!(shop.one(keys(range)), result, "{range:?}");
+        let count = Operation::Range(Range { part: Part::Count, ..range });
+        assert!(shop.one(count).starts_with(&format!("{}", result.matches('@').count())), "{range:?}");
+    }
+    assert_eq!(Keys::with_prefix(b"\xff\xff", b"", &mut Vec::new()), Keys::From(b"\xff\xff"));
+    assert_eq!(Keys::with_prefix(b"a\xff", b"b", &mut Vec::new()), Keys::Between(b"b", b"b"));
+}
+
+#[test]
+fn a_reply_is_bounded_and_a_long_range_is_read_to_its_end_in_one_state() {
+    let mut shop = Shop::default();
+    let value = vec![b'v'; 300_000];
+    let keys: Vec<String> = (0..20).map(|key| format!("k{key:02}")).collect();
+    for key in &keys {
+        shop.run(&[put(key.as_bytes(), &value)]);
+    }
+    let mut pages = |range: Range<'_>| {
+        let mut request = encode(&[Operation::Range(range)]).unwrap();
+        let (mut pages, mut found) = (0, Vec::new());
+        loop {
+            let mut reply = Vec::new();
+            shop.store.query(&request, &mut reply);
+            let revision = shop.store.revision();
+            let Ok(Reply::Outcomes(outcomes)) = Reply::decode(&reply) else { panic!("{}", show(&reply)) };
+            let [Outcome::Found(page)] = &outcomes[..] else { panic!("{outcomes:?}") };
+            found.extend(page.pairs.items().map(|pair| String::from_utf8_lossy(pair.key).into_owned()));
+            pages += 1;
+            // Changes between two pages are not seen.
+            shop.run(&[Operation::delete(b"k19"), put(format!("k05{pages}").as_bytes(), b"")]);
+            match paging::rest(&request, revision, &reply) {
+                Some(next) => request = next,
+                None => return (pages, found),
+            }
+        }
+    };
+    assert_eq!(pages(Range::new(Keys::ALL)), (4, keys.clone()));
+    let (count, found) = pages(Range { limit: 12, ..Range::new(Keys::ALL) });
+    assert_eq!((count, found.len()), (2, 12), "a limit is for all pages");
+
+    assert_eq!(show(&shop.run(&[put(b"z", b""), ALL])), TOO_LARGE);
+    assert_eq!(shop.store.get(b"z"), None);
+    for key in 0..=read::VISITED_MAX as u32 {
+        let at = Applied { index: Index(shop.index), position: key, log_time: Time::ZERO };
+        shop.store.apply(&at, &encode(&[put(&key.to_be_bytes(), b"")]).unwrap(), &mut Vec::new());
+    }
+    let mut reply = Vec::new();
+    let few = Range { keys: Keys::Between(b"", b"a"), modified: (Revision(0), Revision(1)), ..Range::new(Keys::ALL) };
+    shop.store.query(&encode(&[Operation::Range(few)]).unwrap(), &mut reply);
+    assert_eq!(show(&reply), "0 more from \\x00\\x00\\'\\x10", "visiting keys has a limit, too");
+}
+
+#[test]
+fn old_revisions_are_read_until_they_are_compacted() {
+    let mut shop = Shop::default();
+    shop.run(&[put(b"a", b"1"), put(b"b", b"1")]);
+    shop.run(&[put(b"a", b"2")]);
+    shop.run(&[Operation::delete(b"b"), put(b"c", b"1")]);
+    shop.run(&[put(b"b", b"2")]);
+    let states =
+        ["0", "a=1@2.2.1 b=1@2.2.1", "a=2@2.3.2 b=1@2.2.1", "a=2@2.3.2 c=1@4.4.1", "a=2@2.3.2 b=2@5.5.1 c=1@4.4.1"];
+    for (revision, state) in (1..).zip(states) {
+        assert_eq!(shop.one(at(revision)), state);
+    }
+    assert_eq!(shop.one(at(6)), "refused: that revision is in the future; the current one is 5");
+    assert_eq!(shop.one(Operation::Compact { revision: Revision(3) }), "done");
+    assert_eq!(shop.one(at(2)), "refused: that revision is compacted; the oldest one that can be read is 3");
+    for (revision, state) in (1..).zip(states).skip(2) {
+        assert_eq!(shop.one(at(revision)), state);
+    }
+    assert!(shop.one(Operation::Compact { revision: Revision(3) }).starts_with("refused: that revision is compacted"));
+    assert!(
+        shop.one(Operation::Compact { revision: Revision(6) }).starts_with("refused: that revision is in the future")
+    );
+    // Above this, the next revision could not be counted, and every replica would stop.
+    let endless = encode_list(&[Operation::Raise { revision: Revision(u64::MAX) }]);
+    assert_eq!(request::check(&endless), Err(BadRequest::TooHigh));
+    assert_eq!(show(&shop.raw(&endless)), "refused: the bytes are not a request of the store");
+    shop.check(&[Operation::Raise { revision: Revision(100) }], 100, "done");
+    shop.check(&[put(b"d", b"1")], 101, "ok");
+    assert_eq!(shop.one(at(50)), states[4]);
+}
+
+#[test]
+fn the_history_is_compacted_when_it_is_too_large() {
+    let mut shop = Shop { store: Store { history_bytes: 10_000, ..Store::default() }, ..Shop::default() };
+    for nth in 0..1000_u32 {
+        shop.run(&[put(format!("{}", nth % 10).as_bytes(), &[b'v'; 100])]);
+    }
+    let compacted = shop.store.history.compacted();
+    assert!((Revision(950)..Revision(970)).contains(&compacted), "{compacted}");
+    shop.run(&[put(b"large", &[b'v'; 20_000])]);
+    shop.run(&[put(b"large", b"small")]);
+    assert_eq!(shop.store.history.compacted(), shop.store.revision(), "the latest revision stays");
+}
+
+#[test]
+fn a_lease_ends_in_log_time_with_its_keys() {
+    let mut shop = Shop::default();
+    let lease = LeaseId(7);
+    let with = |key, lease| Operation::Put(Put { key, value: Some(b""), lease: Attach::To(lease), previous: false });
+    shop.check(&[with(b"k", lease)], 1, "refused: lease 7 has ended or never existed");
+    shop.check(&[Operation::Grant { lease, ttl: Span::secs(10) }], 1, "lease 7 10s");
+    shop.check(&[Operation::Grant { lease, ttl: Span::secs(10) }], 1, "refused: lease 7 exists already");
+    shop.check(&[Operation::Grant { lease: LeaseId::NONE, ttl: Span(1) }], 1, "lease 40000 100ms");
+    shop.check(&[with(b"a", lease), with(b"b", lease), with(b"c", LeaseId(0x40000))], 2, "ok; ok; ok");
+    shop.log_time = Time::ZERO + Span::secs(4);
+    shop.check(&[Operation::ShowLease { lease, keys: true }], 3, "lease 7 6s of 10s a b");
+    let both = encode_list(&[lease, LeaseId(0x40000)]);
+    shop.check(&[Operation::Refresh { leases: List::new(&both) }], 3, "[\"10s\", \"0s\"]");
+    shop.check(&[put(b"b", b"")], 4, "ok");
+    shop.log_time = Time::ZERO + Span::millis(13_999);
+    shop.check(&[Operation::Leases { from: LeaseId::NONE }], 4, "[7] false");
+    assert_eq!(shop.store.next_expiry(), Some(Time::ZERO + Span::secs(14)));
+    shop.log_time = Time::ZERO + Span::secs(14);
+    shop.check(&[ALL], 5, "b=@2.4.2");
+    assert_eq!(shop.store.next_expiry(), None);
+
+    shop.check(&[Operation::Grant { lease, ttl: Span::secs(10) }], 5, "lease 7 10s");
+    shop.check(&[with(b"a", lease), with(b"b", lease)], 6, "ok; ok");
+    shop.check(&[Operation::Revoke { lease }], 7, "done");
+    shop.check(&[ALL, Operation::count(Keys::ALL)], 7, "0; 0");
+    shop.check(&[Operation::Revoke { lease }], 7, "refused: lease 7 has ended or never existed");
+}
+
+#[test]
+fn no_small_request_has_a_large_result() {
+    let mut shop = Shop::default();
+    let value = vec![b'v'; 300_000];
+    let keys: Vec<[u8; 1]> = (0..8).map(|key| [key]).collect();
+    keys.iter().for_each(|key| _ = shop.run(&[put(key, &value)]));
+    for (value, previous) in [(None, false), (Some(b"".as_slice()), true)] {
+        let put = |key| Operation::Put(Put { key, value, lease: Attach::Keep, previous });
+        let puts: Vec<_> = keys.iter().map(|key| put(key)).collect();
+        assert_eq!(show(&shop.run(&puts)), TOO_LARGE, "values that are kept, or returned");
+        assert!(!show(&shop.run(&puts[..6])).contains("refused"));
+    }
+
+    let condition = Compare { keys: Keys::ALL, ..Compare::present(b"") };
+    let transaction = |count| {
+        let transaction = (0..count).fold(Transaction::default(), |transaction, _| transaction.when(condition));
+        encode(&[transaction.then(GET).operation()]).unwrap()
+    };
+    for key in 0..150_u8 {
+        shop.run(&[put(&[b'k', key], b"")]);
+    }
+    for (conditions, result) in [(500, "true(0)"), (900, TOO_LARGE)] {
+        let mut reply = Vec::new();
+        shop.store.query(&transaction(conditions), &mut reply);
+        assert_eq!([show(&reply), show(&shop.raw(&transaction(conditions)))], [result; 2], "{conditions} conditions");
+    }
+}
+
+#[test]
+fn the_deletions_of_one_revision_fit_into_one_message() {
+    let mut shop = Shop::default();
+    shop.run(&[Operation::Grant { lease: LeaseId(1), ttl: Span::secs(1) }]);
+    let keys: Vec<Vec<u8>> = (0..200).map(|key| vec![key; 100_000]).collect();
+    let attach =
+        |key, lease| Operation::Put(Put { key, value: Some(b""), lease: Attach::To(LeaseId(lease)), previous: false });
+    let attached = keys.iter().take_while(|key| !show(&shop.run(&[attach(key, 1)])).contains("refused")).count();
+    assert_eq!(attached, watch::DELETIONS_MAX / 100_053);
+    assert_eq!(show(&shop.run(&[attach(&keys[0], 1)])), "ok", "it is attached already");
+    keys[attached..].iter().for_each(|key| _ = shop.run(&[attach(key, 0)]));
+    let (all, revoke) = (
+        Operation::Delete { keys: Keys::ALL, limit: u32::MAX, previous: false },
+        Operation::Revoke { lease: LeaseId(1) },
+    );
+    assert_eq!(show(&shop.run(&[all])), TOO_LARGE);
+    assert_eq!(show(&shop.run(&[revoke])), "done");
+    assert_eq!(show(&shop.run(&[all])), format!("deleted {}", 200 - attached));
+}
+
+#[test]
+fn many_leases_end_over_several_batches() {
+    let mut shop = Shop::default();
+    for lease in 1..=3 {
+        shop.run(&[Operation::Grant { lease: LeaseId(lease), ttl: Span::secs(1) }]);
+        for key in 0..6 {
+            let keys: Vec<String> = (0..1000).map(|place| format!("{lease}/{key}/{place}")).collect();
+            let put = |key: &'static str| Put {
+                key: key.as_bytes(),
+                value: Some(b""),
+                lease: Attach::To(LeaseId(lease)),
+                previous: false,
+            };
+            let puts: Vec<_> = keys.into_iter().map(|key| Operation::Put(put(key.leak()))).collect();
+            shop.run(&puts);
+        }
+    }
+    shop.log_time = Time::ZERO + Span::secs(2);
+    // Before each batch, whole leases end until ten thousand keys are deleted. Here these are two leases, and the third
+    // one ends before the next batch.
+    shop.check(&[Operation::count(Keys::ALL), Operation::count(Keys::ALL)], 21, "6000; 6000");
+    assert_eq!(shop.store.next_expiry(), Some(shop.log_time), "a leader proposes no batch for a time that has passed");
+    shop.check(&[Operation::count(Keys::ALL)], 22, "0");
+}
+
+#[test]
+fn requests_are_checked_before_they_are_proposed() {
+    let limits = Limits { key: 3, value: 4, request: 60, state: 1000 };
+    let shop = Shop { store: Store::new(limits), ..Shop::default() };
+    let check = |shop: &Shop, access, operations: &[Operation<'_>]| {
+        shop.store
+            .check(access, &encode_list(operations))
+            .map_err(|objection| format!("{:?}", iosdb_core::message::Refusal::from(objection)))
+    };
+    let refusal = |limit, actual| Err(format!("TooLarge {{ limit: {limit}, actual: {actual} }}"));
+    assert_eq!(check(&shop, Access::Write, &[put(b"key", b"1234")]), Ok(()));
+    assert_eq!(check(&shop, Access::Write, &[put(b"keys", b"1234")]), refusal(3, 4));
+    assert_eq!(check(&shop, Access::Write, &[put(b"key", b"12345")]), refusal(4, 5));
+    assert_eq!(check(&shop, Access::Write, &[GET; 8]), refusal(60, 64));
+    assert_eq!(check(&shop, Access::Read, &[GET, DELETE]), Err("Invalid(\"a read cannot write\")".to_string()));
+    let then = encode_list(&[put(b"keys", b"")]);
+    let hidden = Operation::If { compares: List::new(b""), then: List::new(&then), otherwise: List::new(b"") };
+    assert_eq!(check(&shop, Access::Write, &[hidden]), refusal(3, 4));
+    assert_eq!(check(&shop, Access::Read, &[hidden]), Err("Invalid(\"a read cannot write\")".to_string()));
+}
+
+#[test]
+fn no_other_bytes_are_a_request() {
+    let compares = encode_list(&[Compare::absent(b"a"), Compare::value(b"a", b"1")]);
+    let then = encode_list(&[put(b"a", b""), GET]);
+    let every = [
+        Operation::Range(Range {
+            at: Revision(1),
+            limit: 2,
+            order: Order { by: By::Value, descending: true },
+            part: Part::Count,
+            modified: (Revision(1), Revision(2)),
+            created: (Revision(3), Revision(4)),
+            keys: Keys::Between(b"a", b"b"),
+        }),
+        Operation::Put(Put { key: b"a", value: None, lease: Attach::Keep, previous: true }),
+        Operation::Put(Put { key: b"a", value: Some(b"1"), lease: Attach::To(LeaseId(1)), previous: false }),
+        Operation::Delete { keys: Keys::From(b"x"), limit: 3, previous: true },
+        Operation::Increment { key: b"n", by: -1 },
+        Operation::PutSequential { prefix: b"q", value: b"1", lease: LeaseId(1) },
+        Operation::If { compares: List::new(&compares), then: List::new(&then), otherwise: List::new(b"") },
+    ];
+    let bytes = encode(&every).unwrap();
+    assert_eq!(List::<Operation<'_>>::new(&bytes).items().collect::<Vec<_>>(), every);
+    let ends: Vec<usize> = (0..every.len()).map(|count| encode_list(&every[..count]).len()).collect();
+    for end in 0..bytes.len() {
+        let whole = end > 0 && ends.contains(&end);
+        assert_eq!(request::check(&bytes[..end]).is_ok(), whole, "prefix of {end}");
+    }
+    for alone in [
+        Operation::Grant { lease: LeaseId(1), ttl: Span(1) },
+        Operation::Refresh { leases: List::new(b"12345678") },
+        Operation::Revoke { lease: LeaseId(1) },
+        Operation::ShowLease { lease: LeaseId(1), keys: true },
+        Operation::Leases { from: LeaseId(1) },
+        Operation::Compact { revision: Revision(1) },
+        Operation::Raise { revision: Revision(1) },
+        Operation::Alarm { alarm: Alarm { member: 7, kind: iosdb_core::message::AlarmKind::Corrupt }, is_active: true },
+    ] {
+        assert_eq!(List::<Operation<'_>>::new(&encode(&[alone]).unwrap()).items().collect::<Vec<_>>(), [alone]);
+        assert_eq!(encode(&[alone, GET]), Err(BadRequest::NotAlone(alone.name())));
+    }
+    assert_eq!(encode(&[]), Err(BadRequest::Empty));
+    assert_eq!(encode(&[GET; OPERATIONS_MAX + 1]), Err(BadRequest::TooMany));
+    assert!(encode(&[GET; OPERATIONS_MAX]).is_ok());
+    let mut nested = encode_list(&[GET]);
+    for depth in 0..=DEPTH_MAX {
+        let outer = Operation::If { compares: List::new(b""), then: List::new(&nested), otherwise: List::new(b"") };
+        assert_eq!(encode(&[outer]).is_ok(), depth < DEPTH_MAX);
+        nested = encode_list(&[outer]);
+    }
+    // Bytes that have passed no check are refused when they are executed.
+    let mut shop = Shop::default();
+    let half = [&encode_list(&[put(b"k", b"1")])[..], b"\x63"].concat();
+    assert_eq!(show(&shop.raw(&half)), "refused: the bytes are not a request of the store");
+}
+
+fn events(store: &Store, watch: Watch<'_>, from: u64, room: usize) -> String {
+    let mut bytes = Vec::new();
+    let next = store.events(&watch.to_bytes(), Revision(from).into(), room, &mut bytes).revision;
+    let mut text = String::new();
+    for event in List::<Event<'_>>::new(&bytes).items() {
+        let kind = if event.deleted { "deleted " } else { "" };
+        let previous = event.previous.map(|pair| format!(" was {}", one_pair(&pair))).unwrap_or_default();
+        text += &format!("{}: {kind}{}{previous}; ", event.revision, one_pair(&event.pair));
+    }
+    format!("{text}next {next}")
+}
+
+#[test]
+fn a_watch_sees_each_change_once_and_in_order() {
+    let mut shop = Shop::default();
+    shop.run(&[put(b"a", b"1"), put(b"b", b"1")]);
+    shop.run(&[put(b"a", b"2")]);
+    shop.run(&[Operation::delete(b"a"), put(b"c", b"1")]);
+    shop.run(&[put(b"a", b"3")]);
+    let all = Watch::new(Keys::ALL);
+    assert_eq!(
+        events(&shop.store, all, 1, 9999),
+        "2: a=1@2.2.1; 2: b=1@2.2.1; 3: a=2@2.3.2; 4: deleted a=@0.4.0; 4: c=1@4.4.1; 5: a=3@5.5.1; next 6"
+    );
+    assert_eq!(events(&shop.store, all, 2, 1), "2: a=1@2.2.1; 2: b=1@2.2.1; next 3", "a revision is not divided");
+    let previous = Watch { previous: true, no_puts: true, ..all };
+    assert_eq!(events(&shop.store, previous, 3, 9999), "4: deleted a=@0.4.0 was a=2@2.3.2; next 6");
+    let one = Watch { no_deletes: true, ..Watch::new(Keys::One(b"a")) };
+    assert_eq!(events(&shop.store, one, 3, 9999), "3: a=2@2.3.2; 5: a=3@5.5.1; next 6");
+    assert_eq!(events(&shop.store, all, 6, 9999), "next 6");
+    assert_eq!(events(&shop.store, all, 100, 9999), "next 100", "a watch from the future waits for its revision");
+    shop.run(&[Operation::Compact { revision: Revision(4) }]);
+    assert_eq!(shop.store.oldest(), Revision(4));
+    assert_eq!(events(&shop.store, one, 4, 9999), "5: a=3@5.5.1; next 6");
+    let mut keys = Vec::new();
+    shop.store.changes_after(Revision(4), &mut |revision, key| keys.push((revision.0, key.to_vec())));
+    assert_eq!(keys, [(5, b"a".to_vec())]);
+}
+
+#[test]
+fn a_request_that_allows_it_changes_a_key_several_times() {
+    let mut shop = Shop::default();
+    shop.run(&[put(b"a", b"1")]);
+    let rewrites = [Operation::AllowRewrites, Operation::delete(b"a"), put(b"a", b"2"), Operation::delete(b"a")];
+    let before = shop.store.clone();
+    shop.run(&[&rewrites[..], &[Operation::put_with_lease(b"b", b"", LeaseId(9))]].concat());
+    assert_eq!((&shop.store.history, &shop.store.entries), (&before.history, &before.entries), "it is taken back");
+    shop.run(&rewrites);
+    assert_eq!(
+        events(&shop.store, Watch { previous: true, ..Watch::new(Keys::ALL) }, 3, 9999),
+        "3: deleted a=@0.3.0 was a=1@2.2.1; 3: a=2@3.3.1; 3: deleted a=@0.3.0 was a=1@2.2.1; next 4"
+    );
+    assert_eq!(shop.one(Operation::Range(Range { at: Revision(2), ..Range::new(Keys::ALL) })), "a=1@2.2.1");
+}

@@ -1,0 +1,131 @@
+//! Random requests, compared with a simple model that keeps a copy of every state.
+
+use super::*;
+use alloc::collections::BTreeMap;
+use iosdb_core::service::Captured;
+use rand_chacha::{
+    ChaCha8Rng,
+    rand_core::{RngCore, SeedableRng},
+};
+
+struct Random(ChaCha8Rng);
+
+impl Random {
+    fn below(&mut self, limit: u64) -> u64 {
+        self.0.next_u64() % limit
+    }
+
+    fn key(&mut self) -> Vec<u8> {
+        format!("k{}", self.below(12)).into_bytes()
+    }
+}
+
+/// All keys with their entries, as text.
+fn state(store: &Store, revision: Revision) -> String {
+    let mut reply = Vec::new();
+    let range = Range { at: revision, ..Range::new(Keys::ALL) };
+    store.query(&encode(&[Operation::Range(range)]).unwrap(), &mut reply);
+    show(&reply)
+}
+
+fn random_request(random: &mut Random) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    for _ in 0..=random.below(3) {
+        let (key, other) = (random.key(), random.key());
+        let value = random.below(100).to_string().into_bytes();
+        let lease = LeaseId(random.below(4));
+        let (compares, then) = (encode_list(&[Compare::value(&key, &value)]), encode_list(&[put(&other, &value)]));
+        let operation = match random.below(12) {
+            0..4 => put(&key, &value),
+            4 => Operation::delete(&key),
+            5 => Operation::Delete { keys: Keys::Between(&key, &other), limit: 2, previous: true },
+            6 => Operation::Increment { key: &key, by: 1 },
+            7 => Operation::Put(Put { key: &key, value: None, lease: Attach::To(lease), previous: true }),
+            8 => Operation::Put(Put { key: &key, value: Some(&value), lease: Attach::To(lease), previous: false }),
+            9 => Operation::If { compares: List::new(&compares), then: List::new(&then), otherwise: List::new(&then) },
+            10 => Operation::PutSequential { prefix: b"k", value: &value, lease },
+            _ => Operation::Range(Range::new(Keys::From(&key))),
+        };
+        codec::Item::encode(&operation, &mut bytes);
+    }
+    let alone = match random.below(30) {
+        0 | 1 => Operation::Grant { lease: LeaseId(1 + random.below(3)), ttl: Span::secs(1 + random.below(9)) },
+        2 => Operation::Revoke { lease: LeaseId(1 + random.below(3)) },
+        3 => Operation::Raise { revision: Revision(random.below(400)) },
+        _ => return bytes,
+    };
+    encode_list(&[alone])
+}
+
+/// Restores a snapshot that is taken while the store goes on.
+fn restored(store: &mut Shop, random: &mut Random) -> Store {
+    let expected = store.store.clone();
+    let mut copy = store.store.blank();
+    store.store.snapshot_begin();
+    loop {
+        let mut part = Vec::new();
+        match store.store.snapshot_next(&mut part) {
+            Captured::Taken => assert!(copy.restore(&part), "{part:?}"),
+            Captured::Passed => {}
+            Captured::End => break,
+        }
+        if random.below(3) == 0 {
+            store.raw(&random_request(random));
+        }
+        if random.below(9) == 0 {
+            let revision = Revision(store.store.revision().0.saturating_sub(random.below(20)));
+            store.run(&[Operation::Compact { revision }]);
+        }
+    }
+    assert_eq!(copy.fingerprint(), expected.fingerprint());
+    assert_eq!(copy, expected, "the copy is the state at the beginning of the snapshot");
+    copy
+}
+
+#[test]
+fn every_state_can_be_read_until_it_is_compacted_also_from_a_snapshot() {
+    for seed in 0..30 {
+        let mut random = Random(ChaCha8Rng::seed_from_u64(seed));
+        let mut shop = Shop::default();
+        let mut states: BTreeMap<Revision, String> = BTreeMap::new();
+        for step in 0..300 {
+            shop.log_time = shop.log_time + Span::millis(random.below(400));
+            states.insert(shop.store.revision(), state(&shop.store, Revision(0)));
+            shop.raw(&random_request(&mut random));
+            if random.below(50) == 0 {
+                let revision = Revision(shop.store.revision().0.saturating_sub(random.below(50)));
+                shop.run(&[Operation::Compact { revision }]);
+            }
+            if step % 100 == 99 {
+                let mut copy = restored(&mut shop, &mut random);
+                copy.taking = None;
+                let from = copy.history.compacted();
+                let known: Vec<_> = states.range(from..copy.revision()).collect();
+                assert!(step == 0 || !known.is_empty());
+                for (revision, expected) in known {
+                    assert_eq!(state(&copy, *revision), *expected, "seed {seed}, revision {revision}");
+                }
+                // States that came while the snapshot was taken were not recorded.
+                states.clear();
+            }
+            let oldest = shop.store.history.compacted();
+            for (revision, expected) in states.range(oldest..) {
+                assert_eq!(state(&shop.store, *revision), *expected, "seed {seed}, revision {revision}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_busy_keys_old_revisions_are_found_quickly_and_correctly() {
+    let mut shop = Shop::default();
+    let last = 5_000;
+    for value in 0..last {
+        let at = Applied { index: Index(value), position: 0, log_time: Time::ZERO };
+        shop.store.apply(&at, &encode(&[put(b"k", value.to_string().as_bytes())]).unwrap(), &mut Vec::new());
+    }
+    for value in (0..last).step_by(37).chain([last - 1]) {
+        let revision = value + 2;
+        assert_eq!(state(&shop.store, Revision(revision)), format!("k={value}@2.{revision}.{}", value + 1));
+    }
+}

@@ -1,0 +1,203 @@
+//! Restores of a store: the numbers that they continue at, its leases, and what a backup holds.
+
+use crate::{BackupFilter, Keys, Operation, Store, request::encode};
+use alloc::{collections::BTreeSet, vec, vec::Vec};
+use core::slice;
+use iosdb_core::{
+    Node, NodeConfig,
+    backup::*,
+    batch::{Batch, BatchBuilder, Command, Stamp},
+    configuration::{Configuration, ConfigurationDraft, ConfigurationHistory},
+    ids::{Index, LeaseId, NodeId, Revision, Sequence, SessionId},
+    options::Options,
+    ram_disk::RamDisk,
+    service::{
+        Answer, Machine, Service,
+        snapshot::{Restorer, Snapshotter},
+    },
+    time::{Span, Time},
+};
+
+/// A time of day in 2026, in microseconds.
+const NOON: u64 = 1_797_940_800_000_000;
+const TTL: Span = Span::secs(9);
+
+fn configuration() -> Configuration {
+    Configuration::new(ConfigurationDraft { members: (0..3).map(NodeId).collect(), ..Default::default() }).unwrap()
+}
+
+fn apply(machine: &mut Machine<Store>, batch: &Batch) -> Vec<Answer> {
+    let mut answers = Vec::new();
+    machine.apply(machine.applied().next(), batch, &mut vec![], &mut answers);
+    answers
+}
+
+/// Registers a session and executes operations in it, each a millisecond after the last.
+fn run(machine: &mut Machine<Store>, operations: &[Operation<'_>]) -> SessionId {
+    let mut submit = |command: Command| {
+        let mut batch = BatchBuilder::default();
+        batch.push(&command);
+        let stamp = Stamp::of_nobody(machine.log_time() + Span::millis(1));
+        apply(machine, &batch.finish(stamp)).remove(0)
+    };
+    let Answer::Registered { session, .. } = submit(Command::Register) else { panic!("there is no session") };
+    for (operation, sequence) in operations.iter().zip(1..) {
+        let payload = encode(slice::from_ref(operation)).unwrap();
+        submit(Command::Request { session, sequence: Sequence(sequence), acked: Sequence(0), payload });
+    }
+    session
+}
+
+/// A key, and another one with a lease.
+fn state(lease: LeaseId) -> Machine<Store> {
+    let mut machine = Machine::new(Store::default(), Span::secs(60));
+    let grant = Operation::Grant { lease, ttl: TTL };
+    run(&mut machine, &[grant, Operation::put_with_lease(b"b", b"2", lease), Operation::put(b"a", b"1")]);
+    machine
+}
+
+fn started(state: &Machine<Store>, leases: RestoredLeases, micros: u64) -> Machine<Store> {
+    let mut machine = state.clone().prepare_restore(leases);
+    apply(&mut machine, &Batch::start(micros * 1000));
+    machine
+}
+
+fn lease_of(machine: &Machine<Store>, key: &[u8]) -> LeaseId {
+    machine.service().get(key).unwrap().1.lease
+}
+
+/// The rest of a snapshot.
+fn stream(mut taking: Snapshotter, machine: &mut Machine<Store>) -> Vec<u8> {
+    let mut stream = Vec::new();
+    while !taking.is_over() {
+        stream.extend(taking.block(machine, 64, <[u8]>::to_vec).unwrap_or_default());
+    }
+    stream
+}
+
+#[test]
+fn every_member_waits_with_the_same_state() {
+    let configuration = configuration();
+    let restoration = |node: NodeId, leases| {
+        Restoration::new(node, &configuration, state(LeaseId(7)), leases, u64::from(node.0)).unwrap()
+    };
+    let genesis = |node, leases| restoration(node, leases).identity().unwrap().genesis;
+    let mut hashes = BTreeSet::new();
+    for &node in configuration.members() {
+        let mut disk = RamDisk::default();
+        for action in restoration(node, RestoredLeases::Keep) {
+            disk.perform(&action);
+        }
+        let config = NodeConfig { node, configuration: configuration.clone(), options: Options::default() };
+        let opened = Node::open(config, Store::default(), 1, Time::ZERO, &mut disk).unwrap();
+        let status = opened.status();
+        assert_eq!((status.applied, status.sessions), (Index(4 + DISTANCE), 0));
+        assert_eq!((opened.origin(), opened.service().len()), (Origin::Waiting { highest: 4 }, 2));
+        assert_eq!(genesis(node, RestoredLeases::Keep), genesis(NodeId(0), RestoredLeases::Keep));
+        assert_ne!(genesis(node, RestoredLeases::Keep), genesis(node, RestoredLeases::Drop));
+        hashes.insert(status.state_hash);
+    }
+    assert_eq!(hashes.len(), 1);
+
+    let mut endless = state(LeaseId(7));
+    run(&mut endless, &[Operation::Raise { revision: Revision(1 << 62) }]);
+    assert!(Restoration::new(NodeId(0), &configuration, endless, RestoredLeases::Keep, 1).is_none());
+}
+
+#[test]
+fn no_number_repeats_whichever_backup_is_restored_however_often() {
+    let mut backups = vec![state(LeaseId(7))];
+    let mut last = (Revision(0), LeaseId::NONE, SessionId { index: Index::ZERO, position: 0 });
+    for round in 0..40 {
+        // Restores follow each other within 20 microseconds, of old backups and of those of restored clusters.
+        let mut machine =
+            started(&backups[round * 7 % 5 % backups.len()], RestoredLeases::Keep, NOON + 20 * round as u64);
+        let (revision, lease) = (machine.revision(), lease_of(&machine, b"b"));
+        let session = run(&mut machine, &[Operation::put(b"a", b"2")]);
+        assert!(revision > last.0 && lease > last.1 && session > last.2, "round {round}");
+        let session = run(&mut machine, &[Operation::Grant { lease: LeaseId::NONE, ttl: TTL }]);
+        let granted = machine.service().leases().max().unwrap();
+        assert!(granted > lease && granted.0.max(machine.revision().0).max(session.index.0) < 1 << 53);
+        last = (machine.revision(), granted, session);
+        backups.push(machine);
+    }
+}
+
+#[test]
+fn only_the_first_start_counts() {
+    let mut machine = started(&state(LeaseId(7)), RestoredLeases::Keep, NOON);
+    assert_eq!((machine.revision(), machine.service().oldest()), (Revision(NOON), Revision(NOON)));
+    for machine in [&mut machine, &mut state(LeaseId(7))] {
+        let hash = machine.state_hash();
+        apply(machine, &Batch::start(2 * NOON * 1000));
+        assert_eq!(machine.state_hash(), hash);
+    }
+}
+
+#[test]
+fn a_wrong_clock_still_continues_above_the_backup() {
+    for highest in [1, NOON, 1 << 52] {
+        for unix_ns in [0, 60_000_000_000, (NOON - 1) * 1000, NOON * 1000, u64::MAX] {
+            let first = first_number(highest, unix_ns);
+            assert!(first > highest && first < 1 << 53, "{highest} at {unix_ns}");
+            assert!(clock_number(highest, unix_ns).is_some() || first >= highest + DISTANCE);
+        }
+    }
+    assert!(first_number(1 << 52, (NOON + 5) * 1000) > first_number(1 << 52, NOON * 1000));
+}
+
+#[test]
+fn leases_get_new_ids_and_their_whole_time_unless_they_are_dropped() {
+    // The second id is the one that the counter begins with.
+    for old in [LeaseId(7), LeaseId(NOON)] {
+        let mut machine = started(&state(old), RestoredLeases::Keep, NOON);
+        let (new, end) = (lease_of(&machine, b"b"), machine.log_time() + TTL);
+        assert!(new != old && machine.service().leases().eq([new]));
+        assert_eq!(machine.service().next_expiry(), Some(end));
+        run(&mut machine, &[Operation::Revoke { lease: old }]);
+        assert_eq!(machine.service().get(b"b").unwrap().0, b"2");
+        apply(&mut machine, &BatchBuilder::default().finish(Stamp::of_nobody(end)));
+        assert_eq!((machine.service().get(b"b"), machine.service().len()), (None, 1));
+    }
+    let machine = started(&state(LeaseId(7)), RestoredLeases::Drop, NOON);
+    assert_eq!((machine.service().len(), machine.service().next_expiry()), (1, None));
+}
+
+#[test]
+fn snapshots_hold_the_state_before_and_after_the_start() {
+    let history = ConfigurationHistory::new(configuration());
+    let mut machine = state(LeaseId(7)).prepare_restore(RestoredLeases::Keep);
+    for _ in 0..2 {
+        let before = machine.clone();
+        let taking = Snapshotter::begin(&mut machine, &history);
+        apply(&mut machine, &Batch::start(NOON * 1000));
+        run(&mut machine, &[Operation::put(b"a", b"2")]);
+        let mut restorer = Restorer::begin(&before, &configuration());
+        restorer.take(&stream(taking, &mut machine)).unwrap();
+        let (restored, _) = restorer.finish(before.applied(), before.state_hash()).unwrap();
+        assert_eq!((restored.origin(), restored.service()), (before.origin(), before.service()));
+    }
+}
+
+#[test]
+fn a_backup_has_only_the_current_state_and_restores_like_the_whole_snapshot() {
+    let mut machine = state(LeaseId(7));
+    let delete = Operation::Delete { keys: Keys::One(b"c"), limit: 1, previous: true };
+    run(&mut machine, &[Operation::put(b"c", b"secret"), delete, Operation::put(b"a", b"now")]);
+    let taking = Snapshotter::begin(&mut machine, &ConfigurationHistory::new(configuration()));
+    let whole = stream(taking, &mut machine);
+    let secrets = |bytes: &[u8]| bytes.windows(6).filter(|window| window == b"secret").count();
+    assert_eq!(secrets(&whole), 2, "in a reply and in the history");
+    for size in [1, 7, whole.len()] {
+        let mut filter = BackupFilter::default();
+        let backup: Vec<u8> = whole.chunks(size).flat_map(|block| filter.take(block).unwrap()).collect();
+        assert_eq!((secrets(&backup), filter.finish()), (0, Ok([0; 4])));
+        let mut restorer = Restorer::begin(&machine, &configuration());
+        restorer.take(&backup).unwrap();
+        let restored = restorer.finish_backup(machine.applied()).unwrap();
+        assert_eq!(started(&restored, RestoredLeases::Keep, NOON), started(&machine, RestoredLeases::Keep, NOON));
+    }
+    let mut filter = BackupFilter::default();
+    filter.take(&whole[..whole.len() - 1]).unwrap();
+    assert!(filter.finish().is_err() && BackupFilter::default().take(&[0xff; 4]).is_err());
+}

@@ -1,0 +1,57 @@
+//! The store behind sessions.
+
+use crate::Store;
+use alloc::{format, vec::Vec};
+use bytes::Bytes;
+use iosdb_core::{
+    batch::{BatchBuilder, Command, Stamp},
+    ids::{Index, Sequence},
+    service::{Answer, Machine},
+    time::{Span, Time},
+};
+
+#[test]
+fn a_repeated_transaction_without_room_for_its_reply_is_done_and_tells_whether_its_conditions_held() {
+    let mut machine = Machine::new(Store::default(), Span(100));
+    let (mut out, mut index) = (Vec::new(), Index(0));
+    let mut apply = |machine: &mut Machine<Store>, command: Command| {
+        index = index.next();
+        let mut batch = BatchBuilder::default();
+        batch.push(&command);
+        let mut answers = Vec::new();
+        machine.apply(index, &batch.finish(Stamp::of_nobody(Time(0))), &mut out, &mut answers);
+        answers.remove(0)
+    };
+    let Answer::Registered { session, .. } = apply(&mut machine, Command::Register) else { panic!("there is room") };
+    let request = |sequence, payload: &Bytes| {
+        let payload = payload.clone();
+        Command::Request { session, sequence: Sequence(sequence), acked: Sequence(0), payload }
+    };
+    let value = "v".repeat((1 << 20) - 100);
+    let put = crate::text::parse_line(&format!("put long {value}")).unwrap().1;
+    apply(&mut machine, request(1, &put));
+    // Each reply has the value twice, and 32 of them fill the room of all sessions.
+    let read = "get long; get long";
+    let line =
+        |condition| crate::text::parse_line(&format!("if {condition} then {read}; incr n else {read}")).unwrap().1;
+    let (held, failed) = (line("version(long) = 1"), line("version(long) = 0"));
+    for sequence in 2..40 {
+        let payload = if sequence % 2 == 0 { &held } else { &failed };
+        let Answer::Reply { revision, payload: reply, first: true } = apply(&mut machine, request(sequence, payload))
+        else {
+            panic!("it is executed")
+        };
+        let again = apply(&mut machine, request(sequence, payload));
+        let brief = crate::Reply::Brief(crate::Brief::Done { held: sequence % 2 == 0 });
+        let Answer::Reply { revision: revision_again, payload: reply_again, first: false } = again else {
+            panic!("{again:?}")
+        };
+        assert_eq!(revision_again, revision);
+        if sequence < 34 {
+            assert!(reply_again == reply, "{sequence}: there is room");
+        } else {
+            assert_eq!(crate::Reply::decode(&reply_again), Ok(brief), "{sequence}");
+        }
+    }
+    assert_eq!(machine.service().get(b"n").unwrap().0, b"19", "each was executed once");
+}

@@ -1,0 +1,187 @@
+//! Tests of snapshots: taken in steps under load, restored, and restored from invalid data.
+
+use crate::{Application, Operation, Store, request::encode};
+use alloc::{vec, vec::Vec};
+use iosdb_core::{
+    batch::{Batch, BatchBuilder, Command, Stamp},
+    configuration::{Configuration, ConfigurationDraft, ConfigurationHistory},
+    ids::{Index, NodeId, Sequence, SessionId, View},
+    service::{Answer, Machine, Service, snapshot::*},
+    time::{Span, Time},
+};
+use rand_chacha::{
+    ChaCha8Rng,
+    rand_core::{RngCore, SeedableRng},
+};
+
+fn stamp(millis: u64) -> Stamp {
+    Stamp { time: Time::ZERO + Span::millis(millis), view: View { round: 1, node: NodeId(1) }, since: Index::ZERO }
+}
+
+/// A machine with random batches.
+struct Load<S> {
+    machine: Machine<S>,
+    history: ConfigurationHistory,
+    rng: ChaCha8Rng,
+    sessions: Vec<(SessionId, u64)>,
+    time: u64,
+}
+
+impl<S: Service> Load<S> {
+    fn new(service: S, seed: u64) -> Self {
+        let draft = ConfigurationDraft { session_ttl: Span::millis(500), ..ConfigurationDraft::default() };
+        let configuration = Configuration::new(draft).unwrap();
+        Self {
+            machine: Machine::new(service, configuration.session_ttl()),
+            history: ConfigurationHistory::new(configuration),
+            rng: ChaCha8Rng::seed_from_u64(seed),
+            sessions: vec![],
+            time: 0,
+        }
+    }
+
+    fn below(&mut self, limit: u64) -> u64 {
+        self.rng.next_u64() % limit
+    }
+
+    fn apply(&mut self) {
+        self.time += self.below(40);
+        let mut builder = BatchBuilder::default();
+        for _ in 0..=self.below(3) {
+            let command = self.command();
+            builder.push(&command);
+        }
+        self.apply_batch(&builder.finish(stamp(self.time)));
+    }
+
+    fn command(&mut self) -> Command {
+        if self.sessions.is_empty() || self.below(6) == 0 {
+            return Command::Register;
+        }
+        let pick = self.below(self.sessions.len() as u64) as usize;
+        let (session, sequence) = self.sessions[pick];
+        if self.below(20) == 0 {
+            return Command::Close { session };
+        }
+        self.sessions[pick].1 += 1;
+        let key = vec![b'k'; 1 + self.below(30) as usize];
+        let value = vec![b'v'; self.below(90) as usize];
+        let payload = match self.below(4) {
+            0 => encode(&[Operation::delete(&key)]),
+            1 => encode(&[Operation::get(&key)]),
+            _ => encode(&[Operation::put(&key, &value)]),
+        };
+        // A client may acknowledge even requests that it has not sent.
+        let acked = Sequence(if self.below(50) == 0 { u64::MAX } else { self.below(sequence + 1) });
+        Command::Request { session, sequence: Sequence(sequence + 1), acked, payload: payload.unwrap() }
+    }
+
+    fn apply_batch(&mut self, batch: &Batch) {
+        let (index, mut answers) = (self.machine.applied().next(), vec![]);
+        self.machine.apply(index, batch, &mut vec![], &mut answers);
+        for answer in answers {
+            if let Answer::Registered { session, .. } = answer {
+                self.sessions.push((session, 0));
+            }
+        }
+    }
+
+    /// Takes a snapshot in blocks of `size` bytes, and applies `between` batches between any two of them.
+    fn snapshot(&mut self, size: usize, between: u64) -> Vec<Vec<u8>> {
+        let mut snapshot = Snapshotter::begin(&mut self.machine, &self.history);
+        let mut blocks = vec![];
+        while !snapshot.is_over() {
+            blocks.extend(snapshot.block(&mut self.machine, size, <[u8]>::to_vec));
+            (0..between).for_each(|_| self.apply());
+        }
+        assert!(blocks.iter().rev().skip(1).all(|block| block.len() == size));
+        blocks
+    }
+
+    fn restore(&self, blocks: &[Vec<u8>]) -> Result<Restorer<S>, BadSnapshot> {
+        let mut restorer = Restorer::begin(&self.machine, self.history.latest());
+        blocks.iter().try_for_each(|block| restorer.take(block)).map(|()| restorer)
+    }
+}
+
+#[test]
+fn a_snapshot_taken_under_load_is_the_one_taken_at_once_and_goes_on_as_the_original() {
+    for seed in 0..60 {
+        let mut load = Load::new(Store::default(), seed);
+        (0..seed * 2).for_each(|_| load.apply());
+        let (index, state_hash) = (load.machine.applied(), load.machine.state_hash());
+        let at_once = load.snapshot(1 << 20, 0).concat();
+        let original = load.machine.clone();
+        let size = 32 + load.below(200) as usize;
+        let between = load.below(4);
+        let blocks = load.snapshot(size, between);
+        assert_eq!(blocks.concat(), at_once, "seed {seed}");
+
+        let (mut restored, history) = load.restore(&blocks).unwrap().finish(index, state_hash).unwrap();
+        assert_eq!(history, load.history);
+        assert_eq!(restored.state_hash(), original.state_hash(), "seed {seed}");
+        // It has the same sessions, with the same replies and the same expiry.
+        let mut original = original;
+        let mut replay = Load { sessions: load.sessions.clone(), ..Load::new(Store::default(), !seed) };
+        replay.time = load.time;
+        for _ in 0..30 {
+            let mut builder = BatchBuilder::default();
+            (0..3).for_each(|_| builder.push(&replay.command()));
+            replay.time += replay.below(60);
+            let batch = builder.finish(stamp(replay.time));
+            let index = original.applied().next();
+            let (mut here, mut there) = (vec![], vec![]);
+            original.apply(index, &batch, &mut vec![], &mut here);
+            restored.apply(index, &batch, &mut vec![], &mut there);
+            assert_eq!(here, there, "seed {seed} at {index}");
+            assert_eq!(original.state_hash(), restored.state_hash(), "seed {seed} at {index}");
+        }
+    }
+}
+
+#[test]
+fn a_snapshot_that_is_given_up_leaves_nothing_behind() {
+    let mut load = Load::new(Store::default(), 7);
+    (0..50).for_each(|_| load.apply());
+    let before = load.machine.clone();
+    let mut snapshot = Snapshotter::begin(&mut load.machine, &load.history);
+    assert!(snapshot.block(&mut load.machine, 64, |_| ()).is_some());
+    load.machine.snapshot_end();
+    assert_eq!(load.machine, before);
+}
+
+#[test]
+fn the_service_without_state_has_a_snapshot_too() {
+    for name in ["dummy", "kv-store"] {
+        let mut load = Load::new(name.parse::<Application>().unwrap(), 1);
+        (0..10).for_each(|_| load.apply());
+        let (index, state_hash) = (load.machine.applied(), load.machine.state_hash());
+        let blocks = load.snapshot(100, 1);
+        let (restored, _) = load.restore(&blocks).unwrap().finish(index, state_hash).unwrap();
+        assert_eq!(restored.state_hash(), state_hash, "{name}");
+    }
+}
+
+#[test]
+fn a_stream_with_anything_wrong_in_it_is_refused() {
+    let mut load = Load::new(Store::default(), 3);
+    (0..60).for_each(|_| load.apply());
+    let (index, state_hash) = (load.machine.applied(), load.machine.state_hash());
+    let whole = load.snapshot(1 << 20, 0).concat();
+    let judge = |bytes: &[u8]| {
+        let restorer = load.restore(&[bytes.to_vec()]);
+        restorer.and_then(|restorer| restorer.finish(index, state_hash)).is_ok()
+    };
+    assert!(judge(&whole));
+    for at in 0..whole.len() {
+        assert!(!judge(&whole[..at]), "cut at {at}");
+        for bit in [0, 3, 7] {
+            let mut bad = whole.clone();
+            bad[at] ^= 1 << bit;
+            assert!(!judge(&bad), "bit {bit} of byte {at}");
+        }
+    }
+    let mut longer = whole.clone();
+    longer.push(0);
+    assert!(!judge(&longer));
+}

@@ -1,0 +1,320 @@
+//! The grammar of command lines: words, quotes, semicolons, and `if ... then ... else ...`.
+
+use super::{
+    VERBS,
+    commands::{Word, lease, number, push_command},
+};
+use crate::{
+    Compare, Keys, List, Operation, Relation, Target,
+    application::Invalid,
+    codec::Item,
+    request::{BadRequest, DEPTH_MAX},
+};
+use alloc::{
+    borrow::Cow,
+    format,
+    string::{String, ToString},
+    vec::Vec,
+};
+use iosdb_core::ids::Revision;
+
+const FIELDS: [&str; 5] = ["value", "version", "created", "modified", "lease"];
+const RELATIONS: [(&str, Relation); 4] =
+    [("=", Relation::Equal), ("!=", Relation::NotEqual), ("<", Relation::Less), (">", Relation::Greater)];
+/// Longest part of an unexpected word in an error, in characters.
+const QUOTED_MAX: usize = 40;
+
+/// A line, and the part of it that is not parsed yet.
+pub(super) struct Parser<'l> {
+    line: &'l str,
+    /// Begins with a word, never with a space.
+    rest: &'l str,
+    /// The number of transactions around the next command.
+    depth: usize,
+}
+
+/// The text after a command.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum After {
+    /// A semicolon, and then another command.
+    Command,
+    Else,
+    End,
+    Line,
+}
+
+/// Parses a line into the operations of one request.
+pub(super) fn parse(line: &str, request: &mut Vec<u8>) -> Result<(), Invalid> {
+    let mut parser = Parser { line, rest: "", depth: 0 };
+    parser.go_to(line);
+    parser.commands(request).map(drop)
+}
+
+/// Splits a line with one command into words.
+pub(super) fn words(line: &str) -> Result<Vec<Vec<u8>>, Invalid> {
+    let mut parser = Parser { line, rest: "", depth: 0 };
+    parser.go_to(line);
+    let mut words: Vec<Word<'_>> = Vec::new();
+    loop {
+        match parser.after(words.last())? {
+            None => words.extend(parser.word()?),
+            Some(After::Line) => return Ok(words.into_iter().map(|word| word.bytes.into_owned()).collect()),
+            Some(_) => return Err(Invalid("this command needs a line of its own".to_string())),
+        }
+    }
+}
+
+impl<'l> Parser<'l> {
+    fn go_to(&mut self, rest: &'l str) {
+        self.rest = rest.trim_start_matches(' ');
+    }
+
+    /// The position of the next word in the line, in characters from 1 on.
+    fn position(&self) -> usize {
+        self.line[..self.line.len() - self.rest.len()].chars().count() + 1
+    }
+
+    /// Parses commands up to the end of the line, or of the branch around them.
+    fn commands(&mut self, request: &mut Vec<u8>) -> Result<After, Invalid> {
+        loop {
+            let after = self.command(request)?;
+            if after != After::Command {
+                return Ok(after);
+            }
+        }
+    }
+
+    fn command(&mut self, request: &mut Vec<u8>) -> Result<After, Invalid> {
+        let at = self.position();
+        if self.take("if") {
+            return self.transaction(at, request);
+        }
+        let mut words = Vec::new();
+        let after = loop {
+            if let Some(after) = self.after(words.last())? {
+                break after;
+            }
+            words.extend(self.word()?);
+        };
+        push_command(request, &words).map_err(|Invalid(why)| {
+            let hint = match after {
+                After::Else => "; to write the word else, put it in quotes",
+                After::End => "; to write the word end, put it in quotes",
+                After::Command | After::Line => "",
+            };
+            located(at, format!("{why}{hint}"))
+        })?;
+        Ok(after)
+    }
+
+    /// If a command ends here: what follows it. `last` is its last word.
+    fn after(&mut self, last: Option<&Word<'_>>) -> Result<Option<After>, Invalid> {
+        if let Some(rest) = self.rest.strip_prefix(';').filter(|rest| rest.is_empty() || rest.starts_with(' ')) {
+            self.go_to(rest);
+            if self.rest.is_empty() {
+                let last = last.map_or(Cow::Borrowed(""), |word| String::from_utf8_lossy(&word.bytes));
+                return Err(Invalid(format!(
+                    "the line ends with a semicolon; leave it out, or write \"{last};\" with quotes if that is one word"
+                )));
+            }
+            return Ok(Some(After::Command));
+        }
+        if self.rest.is_empty() {
+            return Ok(Some(After::Line));
+        }
+        for (word, after) in [("else", After::Else), ("end", After::End)] {
+            if self.depth > 0 && self.is_next(word) {
+                if last.is_none() {
+                    return Err(self.unexpected("a command"));
+                }
+                self.take(word);
+                return Ok(Some(after));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Parses a transaction after its `if`, which is `at` this position.
+    fn transaction(&mut self, at: usize, request: &mut Vec<u8>) -> Result<After, Invalid> {
+        if self.depth == DEPTH_MAX {
+            return Err(located(at, BadRequest::TooDeep.to_string()));
+        }
+        let (mut compares, mut then, mut otherwise) = (Vec::new(), Vec::new(), Vec::new());
+        loop {
+            self.condition(&mut compares)?;
+            if self.take("then") {
+                break;
+            }
+            if !self.take("and") {
+                return Err(self.unexpected("\"and\" or \"then\""));
+            }
+        }
+        self.depth += 1;
+        let mut after = self.commands(&mut then)?;
+        if after == After::Else {
+            after = self.commands(&mut otherwise)?;
+        }
+        self.depth -= 1;
+        let lists = (List::new(&compares), List::new(&then), List::new(&otherwise));
+        Operation::If { compares: lists.0, then: lists.1, otherwise: lists.2 }.encode(request);
+        match after {
+            After::Else if self.depth == 0 => Err(located(at, "this \"if\" has a second \"else\"".to_string())),
+            After::End => {
+                let end = Word { bytes: Cow::Borrowed(b"end"), is_quoted: false };
+                self.after(Some(&end))?.ok_or_else(|| self.unexpected("a semicolon or the end of the line"))
+            }
+            after => Ok(after),
+        }
+    }
+
+    /// Parses a condition, such as `version(a) = 0` or `modified(prefix a/) < 7`.
+    fn condition(&mut self, compares: &mut Vec<u8>) -> Result<(), Invalid> {
+        let Some((field, rest)) = self.rest.split_once('(').filter(|(field, _)| FIELDS.contains(field)) else {
+            let fields = FIELDS.join(", ");
+            return Err(self.unexpected(&format!("a condition, such as version(KEY) = 0; the fields are {fields}")));
+        };
+        self.go_to(rest);
+        let is_prefix = self.take("prefix");
+        let key = self.key()?;
+        let Some(rest) = self.rest.strip_prefix(')') else { return Err(self.unexpected("\")\" after the key")) };
+        self.go_to(rest);
+        let after = self.rest.trim_start_matches(['=', '!', '<', '>']);
+        let symbol = &self.rest[..self.rest.len() - after.len()];
+        let Some((_, relation)) = RELATIONS.into_iter().find(|(name, _)| *name == symbol) else {
+            return Err(self.unexpected("=, !=, < or >"));
+        };
+        self.go_to(after);
+        let at = self.position();
+        if self.rest.is_empty() || ["and", "then"].into_iter().any(|word| self.is_next(word)) {
+            return Err(self.unexpected("a value"));
+        }
+        let value = self.word()?.ok_or_else(|| self.unexpected("a value"))?;
+        let value = &*value.bytes;
+        let wrong = |Invalid(why)| located(at, why);
+        let target = match field {
+            "value" => Target::Value(value),
+            "version" => Target::Version(number(value).map_err(wrong)?),
+            "created" => Target::Created(Revision(number(value).map_err(wrong)?)),
+            "modified" => Target::Modified(Revision(number(value).map_err(wrong)?)),
+            _ => Target::Lease(lease(value).map_err(wrong)?),
+        };
+        let mut end = Vec::new();
+        let keys = if is_prefix { Keys::with_prefix(key.as_bytes(), b"", &mut end) } else { Keys::One(key.as_bytes()) };
+        Compare { keys, relation, target }.encode(compares);
+        Ok(())
+    }
+
+    /// Parses a key in parentheses, up to the closing one.
+    fn key(&mut self) -> Result<Cow<'l, str>, Invalid> {
+        if self.rest.starts_with(['"', '\'']) {
+            let (key, rest) = quotation(self.rest)?;
+            self.go_to(rest);
+            return Ok(Cow::Owned(key));
+        }
+        let key = &self.rest[..self.rest.find([' ', ')']).unwrap_or(self.rest.len())];
+        check_visible(key)?;
+        if key.is_empty() {
+            return Err(self.unexpected("a key"));
+        }
+        self.go_to(&self.rest[key.len()..]);
+        Ok(Cow::Borrowed(key))
+    }
+
+    /// Whether the next word is this one, without quotes.
+    fn is_next(&self, word: &str) -> bool {
+        self.rest.strip_prefix(word).is_some_and(|rest| {
+            let rest = rest.strip_prefix(';').unwrap_or(rest);
+            rest.is_empty() || rest.starts_with(' ')
+        })
+    }
+
+    /// Takes the next word if it is this one.
+    fn take(&mut self, word: &str) -> bool {
+        let is_next = self.is_next(word);
+        if is_next {
+            self.go_to(&self.rest[word.len()..]);
+        }
+        is_next
+    }
+
+    /// Takes the next word. Returns `None` for a semicolon that ends a command without words.
+    fn word(&mut self) -> Result<Option<Word<'l>>, Invalid> {
+        let is_quoted = self.rest.starts_with(['"', '\'']);
+        let (word, rest) = if is_quoted { quoted(self.rest)? } else { plain(self.rest)? };
+        self.go_to(rest);
+        Ok(word.map(|word| Word { bytes: bytes(word), is_quoted }))
+    }
+
+    fn unexpected(&self, expected: &str) -> Invalid {
+        let word = self.rest.split(' ').next().unwrap_or_default();
+        let found: String = word.chars().take(QUOTED_MAX).collect();
+        let why = if word.is_empty() { "but the line ends".to_string() } else { format!("not \"{found}\"") };
+        located(self.position(), format!("expected {expected}, {why}"))
+    }
+}
+
+/// An error about a word at this position. The first word of a line needs none.
+fn located(at: usize, why: String) -> Invalid {
+    Invalid(if at == 1 { why } else { format!("at character {at}: {why}") })
+}
+
+fn bytes(word: Cow<'_, str>) -> Cow<'_, [u8]> {
+    match word {
+        Cow::Borrowed(word) => Cow::Borrowed(word.as_bytes()),
+        Cow::Owned(word) => Cow::Owned(word.into_bytes()),
+    }
+}
+
+fn check_visible(word: &str) -> Result<(), Invalid> {
+    match word.chars().find(|c| c.is_control() || c.is_whitespace()) {
+        None => Ok(()),
+        Some('\n') => {
+            Err(Invalid("this is more than one line; send one after the other, or join them by \"; \"".to_string()))
+        }
+        Some(unseen) => {
+            Err(Invalid(format!("the character {unseen:?} is not a space; put the word in quotes if it belongs to it")))
+        }
+    }
+}
+
+/// Parses an unquoted word at the start of `rest`. Returns the word, unless it is only a separator, and the text after
+/// it.
+fn plain(rest: &str) -> Result<(Option<Cow<'_, str>>, &str), Invalid> {
+    let whole = &rest[..rest.find(' ').unwrap_or(rest.len())];
+    let word = whole.strip_suffix(';').unwrap_or(whole);
+    check_visible(word)?;
+    let begins_command = |(_, after): (&str, &str)| VERBS.iter().any(|verb| verb.name.split(' ').next() == Some(after));
+    if word.ends_with(';') || word.rsplit_once(';').is_some_and(begins_command) {
+        return Err(Invalid(format!(
+            "commands are separated by one semicolon and a space; write \"{whole}\" with quotes if that is one word"
+        )));
+    }
+    let after = &rest[word.len()..];
+    Ok(((!word.is_empty()).then_some(Cow::Borrowed(word)), after))
+}
+
+/// Parses a quoted word at the start of `rest`. Returns the word and the text after it.
+fn quoted(rest: &str) -> Result<(Option<Cow<'_, str>>, &str), Invalid> {
+    let (word, after) = quotation(rest)?;
+    let ends = after.strip_prefix(';').unwrap_or(after);
+    if !ends.is_empty() && !ends.starts_with(' ') {
+        let word = &rest[..rest.len() - after.len()];
+        return Err(Invalid(format!("a word ends with its closing quote, but {word} goes on")));
+    }
+    Ok((Some(Cow::Owned(word)), after))
+}
+
+/// Parses a text in quotes at the start of `rest`. Returns the text, and the rest after the closing quote.
+fn quotation(rest: &str) -> Result<(String, &str), Invalid> {
+    let quote = rest.chars().next().expect("the caller looked");
+    let mut text = String::new();
+    let mut characters = rest.char_indices().skip(1).peekable();
+    while let Some((at, character)) = characters.next() {
+        if character == quote {
+            return Ok((text, &rest[at + 1..]));
+        }
+        let escaped = characters.next_if(|(_, next)| quote == '"' && character == '\\' && ['"', '\\'].contains(next));
+        text.push(escaped.map_or(character, |(_, next)| next));
+    }
+    Err(Invalid(format!("the quote {quote} is not closed")))
+}

@@ -1,0 +1,129 @@
+//! Conditions of transactions, and a builder for them.
+
+use super::{
+    codec::{Cursor, Item, List, push_bytes},
+    request::{Keys, Operation, Part, Range, push_numbers},
+};
+use alloc::vec::Vec;
+use iosdb_core::ids::{LeaseId, Revision};
+
+/// A condition on every key of an interval. If the interval has no key, the condition is checked once, with all numbers
+/// 0. A condition on the value then fails.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Compare<'a> {
+    pub keys: Keys<'a>,
+    pub relation: Relation,
+    pub target: Target<'a>,
+}
+
+/// How the key's own field relates to the given one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Relation {
+    Equal,
+    NotEqual,
+    Less,
+    Greater,
+}
+
+/// A field of an entry, and what to compare it with.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Target<'a> {
+    Value(&'a [u8]),
+    Version(u64),
+    Created(Revision),
+    Modified(Revision),
+    Lease(LeaseId),
+}
+
+impl<'a> Compare<'a> {
+    /// The key has this value.
+    pub const fn value(key: &'a [u8], value: &'a [u8]) -> Self {
+        Self { keys: Keys::One(key), relation: Relation::Equal, target: Target::Value(value) }
+    }
+
+    /// The key does not exist.
+    pub const fn absent(key: &'a [u8]) -> Self {
+        Self { keys: Keys::One(key), relation: Relation::Equal, target: Target::Version(0) }
+    }
+
+    /// The key exists.
+    pub const fn present(key: &'a [u8]) -> Self {
+        Self { relation: Relation::Greater, ..Self::absent(key) }
+    }
+}
+
+impl<'a> Item<'a> for Compare<'a> {
+    fn encode(&self, out: &mut Vec<u8>) {
+        self.keys.encode(out);
+        out.push(self.relation as u8);
+        match self.target {
+            Target::Value(value) => {
+                out.push(0);
+                push_bytes(out, value);
+            }
+            Target::Version(number) => push_numbers(out, 1, [number]),
+            Target::Created(revision) => push_numbers(out, 2, [revision.0]),
+            Target::Modified(revision) => push_numbers(out, 3, [revision.0]),
+            Target::Lease(lease) => push_numbers(out, 4, [lease.0]),
+        }
+    }
+
+    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
+        let keys = Keys::decode(from)?;
+        let relations = [Relation::Equal, Relation::NotEqual, Relation::Less, Relation::Greater];
+        let relation = *relations.get(usize::from(from.u8()?))?;
+        let target = match from.u8()? {
+            0 => Target::Value(from.bytes()?),
+            1 => Target::Version(from.u64()?),
+            2 => Target::Created(Revision(from.u64()?)),
+            3 => Target::Modified(Revision(from.u64()?)),
+            4 => Target::Lease(LeaseId(from.u64()?)),
+            _ => return None,
+        };
+        Some(Compare { keys, relation, target })
+    }
+}
+
+/// A transaction in the making. It owns the encoded lists that [`Operation::If`] refers to.
+#[derive(Clone, Default, Debug)]
+pub struct Transaction {
+    compares: Vec<u8>,
+    then: Vec<u8>,
+    otherwise: Vec<u8>,
+}
+
+impl Transaction {
+    /// Adds a condition. All of them must hold.
+    pub fn when(mut self, compare: Compare<'_>) -> Self {
+        compare.encode(&mut self.compares);
+        self
+    }
+
+    /// Adds an operation for the case that all conditions hold.
+    pub fn then(mut self, operation: Operation<'_>) -> Self {
+        operation.encode(&mut self.then);
+        self
+    }
+
+    /// Adds an operation for the other case.
+    pub fn otherwise(mut self, operation: Operation<'_>) -> Self {
+        operation.encode(&mut self.otherwise);
+        self
+    }
+
+    /// Writes a value if the current one is `expected`, or if there is none and `expected` is `None`. Otherwise it
+    /// changes nothing, and the outcome shows the key with its revisions, but without its value.
+    pub fn compare_and_set(key: &[u8], expected: Option<&[u8]>, value: &[u8]) -> Self {
+        let compare = expected.map_or(Compare::absent(key), |expected| Compare::value(key, expected));
+        let current = Operation::Range(Range { part: Part::Keys, ..Range::new(Keys::One(key)) });
+        Self::default().when(compare).then(Operation::put(key, value)).otherwise(current)
+    }
+
+    pub fn operation(&self) -> Operation<'_> {
+        Operation::If {
+            compares: List::new(&self.compares),
+            then: List::new(&self.then),
+            otherwise: List::new(&self.otherwise),
+        }
+    }
+}

@@ -1,0 +1,169 @@
+//! Watches: the changes of some keys, read from the history.
+//!
+//! ```text
+//! watch   keys  flags u8                                  1: previous entries, 2: no writes, 4: no deletions, 8: stale
+//! events  event*                                          in the order of their revisions
+//! event   revision u64  entry  deleted u8  entry*         the second list holds the previous entry
+//! ```
+//! A watch is a revision, not a queue: a member asks for the events from there on, and gets the revision from which to
+//! go on. So it survives a restored snapshot, and one that is slow costs nothing.
+
+use super::{
+    Keys, LeaseId, List, Marks, Pair, REPLY_MAX, Revision, Store,
+    codec::{Cursor, Item, encode_list, push_bytes, push_words},
+    history::{After, Change, Position},
+    reply::PAIR_MIN,
+};
+use alloc::vec::Vec;
+use bytes::Bytes;
+use iosdb_core::service::EventCursor;
+
+/// Maximum number of changes that are looked at in one call.
+const CHANGES_MAX: usize = 10_000;
+
+/// Maximum bytes of events that the deletions of one revision cause. A watch without previous entries gets them in one
+/// message. Writes are bounded by the length of their request. Previous entries have no bound, so they come in parts.
+pub(super) const DELETIONS_MAX: usize = 16 << 20;
+
+/// Encoded bytes of the event of a deletion, without the previous entry.
+pub(super) fn deletion_bytes(key: &[u8]) -> usize {
+    8 + PAIR_MIN + key.len() + 1 + 4
+}
+
+/// The changes that a client wants to see.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Watch<'a> {
+    pub keys: Keys<'a>,
+    /// Return the entry as it was before each change.
+    pub previous: bool,
+    /// Leave out writes.
+    pub no_puts: bool,
+    /// Leave out deletions.
+    pub no_deletes: bool,
+    /// Stay at a member that is cut off from the leader, and get the events that it has.
+    pub stale: bool,
+}
+
+impl<'a> Watch<'a> {
+    /// All changes of these keys.
+    pub const fn new(keys: Keys<'a>) -> Self {
+        Self { keys, previous: false, no_puts: false, no_deletes: false, stale: false }
+    }
+
+    /// The request to send.
+    pub fn to_bytes(&self) -> Bytes {
+        encode_list(&[*self]).into()
+    }
+
+    /// Decodes a request. Returns `None` if it is invalid.
+    pub fn from_bytes(bytes: &'a [u8]) -> Option<Self> {
+        let mut cursor = Cursor::new(bytes);
+        Self::decode(&mut cursor).filter(|_| cursor.is_empty())
+    }
+}
+
+impl<'a> Item<'a> for Watch<'a> {
+    fn encode(&self, out: &mut Vec<u8>) {
+        self.keys.encode(out);
+        let [previous, no_puts, no_deletes, stale] =
+            [self.previous, self.no_puts, self.no_deletes, self.stale].map(u8::from);
+        out.push(previous | no_puts << 1 | no_deletes << 2 | stale << 3);
+    }
+
+    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
+        let keys = Keys::decode(from)?;
+        let flags = from.u8().filter(|flags| *flags < 16)?;
+        Some(Self {
+            keys,
+            previous: flags & 1 != 0,
+            no_puts: flags & 2 != 0,
+            no_deletes: flags & 4 != 0,
+            stale: flags & 8 != 0,
+        })
+    }
+}
+
+/// One change of a key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Event<'a> {
+    pub revision: Revision,
+    /// The key after the change. If it was deleted, it has no value, and only `modified` is set.
+    pub pair: Pair<'a>,
+    pub deleted: bool,
+    pub previous: Option<Pair<'a>>,
+}
+
+impl<'a> Item<'a> for Event<'a> {
+    fn encode(&self, out: &mut Vec<u8>) {
+        push_words(out, [self.revision.0]);
+        self.pair.encode(out);
+        out.push(u8::from(self.deleted));
+        let previous = self.previous.map_or(Vec::new(), |pair| encode_list(&[pair]));
+        push_bytes(out, &previous);
+    }
+
+    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
+        let (revision, pair, deleted) = (Revision(from.u64()?), Pair::decode(from)?, from.flag()?);
+        let previous = List::<Pair<'a>>::new(from.bytes()?);
+        let previous = if previous.is_empty() { None } else { Some(previous.into_iter().next()??) };
+        Some(Self { revision, pair, deleted, previous })
+    }
+}
+
+impl Store {
+    /// The events of a watch, as [`iosdb_core::service::Service::events`] returns them.
+    pub(super) fn collect_events(
+        &self,
+        watch: &Watch<'_>,
+        from: EventCursor,
+        room: usize,
+        out: &mut Vec<u8>,
+    ) -> EventCursor {
+        let (start, mut revision) = (out.len(), from.revision);
+        assert!(revision >= self.history.compacted(), "revision {revision} is compacted");
+        let mut revision_start = start;
+        let first = Position(self.history.first_at(revision).0 + from.offset);
+        for (visited, (position, change)) in self.history.range(first..self.history.end()).enumerate() {
+            if change.revision != revision {
+                if out.len() - start >= room || visited >= CHANGES_MAX {
+                    return change.revision.into();
+                }
+                (revision, revision_start) = (change.revision, out.len());
+            } else if watch.previous && out.len() - revision_start >= room.max(REPLY_MAX) {
+                if revision_start > start {
+                    // A part of a revision travels alone, so that the client need not look into it.
+                    out.truncate(revision_start);
+                    return revision.into();
+                }
+                return EventCursor { revision, offset: position.0 - self.history.first_at(revision).0 };
+            }
+            let is_wanted = if change.deletes { !watch.no_deletes } else { !watch.no_puts };
+            if is_wanted && watch.keys.contains(change.key.as_slice()) {
+                self.event(watch, position, change).encode(out);
+            }
+        }
+        from.revision.max(self.revision.next()).into()
+    }
+
+    fn event<'s>(&'s self, watch: &Watch<'_>, position: Position, change: &'s Change) -> Event<'s> {
+        let key = change.key.as_slice();
+        let after = match self.history.after(position, change) {
+            After::Absent => None,
+            After::Replaced(entry) => Some(entry),
+            After::Current => Some(self.entries.get(key).expect("the key was not changed again")),
+        };
+        let deleted = Marks { modified: change.revision, lease: LeaseId::NONE, ..Marks::default() };
+        let mut before = change.before.as_ref().filter(|_| watch.previous);
+        if before.is_some_and(|entry| entry.marks.modified == change.revision) {
+            // The same request has written it, so no client has seen it. As in etcd, the entry before that counts.
+            let first = self.history.first_after(Revision(change.revision.0 - 1), position);
+            before = first.and_then(|first| first.before.as_ref());
+        }
+        Event {
+            revision: change.revision,
+            pair: after.map_or(Pair { key, value: b"", marks: deleted }, |entry| entry.pair(key)),
+            deleted: change.deletes,
+            previous: before.map(|entry| entry.pair(key)),
+        }
+    }
+}
