@@ -117,7 +117,7 @@ impl Arguments {
             Some(Command::Kv(KvCommand::Get { raw: true, .. })) => "--raw prints the bytes of the value only",
             Some(Command::Kv(KvCommand::Export { .. })) if format == Format::Json => return Ok(arguments),
             Some(command) if command.has_formats() => return Ok(arguments),
-            None | Some(Command::Repl(_)) => {
+            None | Some(Command::Repl) => {
                 "the interactive client has one format; use a single command, such as: ios get KEY --output json"
             }
             Some(_) => "this command has only one output format",
@@ -244,7 +244,7 @@ pub enum Command {
     /// On a terminal, `help` lists the commands, and Tab completes commands and keys. In a pipe, each line is one
     /// command and gets one answer. A line that fails does not stop the rest; the exit code is that of the worst line.
     #[command(before_help = "Examples:\n  ios repl\n  printf 'update A 1\\nget A\\n' | ios repl")]
-    Repl(Repl),
+    Repl,
     #[command(flatten)]
     Kv(KvCommand),
     #[command(flatten)]
@@ -346,7 +346,7 @@ impl Command {
     pub fn reads(&self) -> bool {
         match self {
             Command::Kv(command) => command.reads(),
-            _ => matches!(self, Command::Repl(_) | Command::Bench(Bench::Run(_) | Bench::Sweep(_))),
+            _ => matches!(self, Command::Repl | Command::Bench(Bench::Run(_) | Bench::Sweep(_))),
         }
     }
 
@@ -356,7 +356,7 @@ impl Command {
         match self {
             Claim(command) => matches!(command, ClaimCommand::Leader { .. }),
             Command::Config(Config::Convert { .. } | Config::Example(_)) | Kv(KvCommand::Export { .. }) => false,
-            _ => !matches!(self, Init(_) | Restore(_) | Serve(_) | Dev(_) | Repl(_) | Completion { .. }),
+            _ => !matches!(self, Init(_) | Restore(_) | Serve(_) | Dev(_) | Repl | Completion { .. }),
         }
     }
 }
@@ -415,13 +415,6 @@ pub struct Dev {
     /// Keep the data in this directory. Without it, data is temporary and removed at the end
     #[arg(long, value_name = "DIR")]
     pub data: Option<PathBuf>,
-}
-
-#[derive(Args, Clone, Debug, Default)]
-pub struct Repl {
-    /// Use the commands of this replicated application: kv-store or dummy [default: as configured]
-    #[arg(long, value_name = "NAME")]
-    pub application: Option<String>,
 }
 
 #[derive(Args, Clone, Debug)]

@@ -64,7 +64,7 @@ fn run(Arguments { global, command, .. }: Arguments) -> Result<Exit, Failure> {
         nonblocking_output::start().map_err(|error| Failure::system("start a thread", error))?;
     }
     logging::start(global.log.as_deref().unwrap_or(if serves { "info" } else { "error" }))?;
-    let Some(command) = command else { return repl::run(&global, &arguments::Repl::default()) };
+    let Some(command) = command else { return repl::run(&global) };
     if global.read.is_some() && !command.reads() {
         return Err(Failure::new(
             Exit::Usage,
@@ -76,7 +76,7 @@ fn run(Arguments { global, command, .. }: Arguments) -> Result<Exit, Failure> {
         Command::Serve(serve) => serve::serve(&global, &serve),
         Command::Dev(dev) => dev::run(&global, &dev),
         Command::Chaos(chaos) => chaos::run(&global, &chaos),
-        Command::Repl(repl) => repl::run(&global, &repl),
+        Command::Repl => repl::run(&global),
         Command::Status => status::run(&global),
         Command::Health { wait } => health::run(&global, wait),
         Command::Doctor => doctor::run(&global),

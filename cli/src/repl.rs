@@ -7,8 +7,8 @@ mod completion;
 mod programs;
 
 use crate::{
-    arguments::{Arguments, Global, Repl},
-    connection::{self, Connection},
+    arguments::{Arguments, Global},
+    connection::Connection,
     exit::{Exit, Failure},
     output::{self, data, line},
 };
@@ -17,8 +17,8 @@ use clap::CommandFactory;
 use completion::LineHelper;
 use iosdb_core::{service::Access, time::Span};
 use iosdb_store::{
-    Application,
-    application::{UnknownApplication, Verb},
+    request::split_rewrites,
+    text::{self, VERBS, Verb},
 };
 use programs::{Interrupts, Line};
 use rustyline::{CompletionType, Config, Editor, error::ReadlineError, history::FileHistory};
@@ -36,26 +36,17 @@ const COMPLETION_TIMEOUT: Span = Span::secs(2);
 
 /// Runs until the input ends. In a pipe the exit code is that of the worst line; on a terminal it does not depend on
 /// the answers.
-pub fn run(global: &Global, repl: &Repl) -> Result<Exit, Failure> {
-    let application = application(global, repl)?;
+pub fn run(global: &Global) -> Result<Exit, Failure> {
     let (connection, interrupts) = (Connection::open(global)?, Interrupts::handle()?);
-    let mut interpreter = Interpreter { global, connection, application, interrupts };
+    let mut interpreter = Interpreter { global, connection, interrupts };
     let ended = if io::stdin().is_terminal() { on_terminal(&mut interpreter) } else { piped(&mut interpreter) };
     interpreter.connection.close();
     ended
 }
 
-fn application(global: &Global, repl: &Repl) -> Result<Application, Failure> {
-    if let Some(name) = &repl.application {
-        return name.parse().map_err(|error: UnknownApplication| Failure::new(Exit::Usage, error.to_string()));
-    }
-    Ok(connection::file(global)?.application)
-}
-
 struct Interpreter<'a> {
     global: &'a Global,
     connection: Connection,
-    application: Application,
     interrupts: Interrupts,
 }
 
@@ -74,12 +65,11 @@ impl Interpreter<'_> {
         // Ios prints its advice with the name of the program, and people paste it.
         let typed = typed.strip_prefix("ios ").unwrap_or(typed);
         let (first, rest) = typed.trim().split_once(' ').unwrap_or((typed.trim(), ""));
-        let parsed = self.application.parse_line(typed);
+        let parsed = text::parse_line(typed);
         let other = match (first.to_lowercase().as_str(), rest.trim()) {
             ("", _) => return Ok(LineOutcome::Done),
             ("exit" | "quit", "") => return Ok(LineOutcome::End),
-            ("help" | "?", "" | "help" | "exit" | "quit") => Some(Line::Help(self.help())),
-            _ if !self.is_store() => None,
+            ("help" | "?", "" | "help" | "exit" | "quit") => Some(Line::Help(help())),
             ("help" | "?", "if") => programs::read("txn --help", false),
             ("help" | "?", command) => programs::read(&format!("{command} --help"), false),
             _ => programs::read(typed.trim(), parsed.is_ok()),
@@ -98,7 +88,7 @@ impl Interpreter<'_> {
             Err(invalid) => return line(invalid).map(|()| LineOutcome::Failed(Exit::Usage)),
         };
         let (mut text, mut outcome) = (Vec::new(), LineOutcome::Done);
-        for (position, part) in self.application.split_rewrites(request).into_iter().enumerate() {
+        for (position, part) in split_rewrites(&request).into_iter().enumerate() {
             if position > 0 {
                 text.extend_from_slice(b"; ");
             }
@@ -123,13 +113,13 @@ impl Interpreter<'_> {
                 }
             };
             let revision = *revision.get_or_insert(answer.revision);
-            if let Some(page) = self.application.page(&request, revision, &answer.reply) {
+            if let Some(page) = text::page(&request, revision, &answer.reply) {
                 text.extend_from_slice(&page.text);
                 data(&std::mem::take(text))?;
                 request = page.next;
                 continue;
             }
-            let (answer, outcome) = match self.application.format_reply(&request, &answer.reply) {
+            let (answer, outcome) = match text::format_reply(&request, &answer.reply) {
                 Ok(answer) => (answer, LineOutcome::Done),
                 Err(answer) => (answer, LineOutcome::Failed(Exit::Error)),
             };
@@ -137,35 +127,27 @@ impl Interpreter<'_> {
             return Ok(outcome);
         }
     }
+}
 
-    /// Only the store has keys, and the commands of `ios` beside its own.
-    fn is_store(&self) -> bool {
-        matches!(self.application, Application::Store(_))
-    }
+fn greeting() -> String {
+    format!(
+        "Ios {}, interactive client. `exit` ends it.\n\
+         `help` lists the commands, `help put` explains one. Tab completes keys too.",
+        env!("CARGO_PKG_VERSION")
+    )
+}
 
-    fn greeting(&self) -> String {
-        let more = if self.is_store() { ", `help put` explains one. Tab completes keys too" } else { "" };
-        format!(
-            "Ios {}, interactive client. `exit` ends it.\n`help` lists the commands{more}.",
-            env!("CARGO_PKG_VERSION")
-        )
-    }
-
-    fn help(&self) -> String {
-        let mut text: String = self.application.verbs().iter().map(describe).collect();
-        text += "    a; b; c: several commands as one atomic request\n";
-        if self.is_store() {
-            text += "    if version(a) = 0 then put a 1 else get a: commands under conditions\n    \
-                     \"two words\": quotes make one word of anything\n\
-                     Every command of ios works too, with its options, on a line of its own. Ctrl-C ends it:\n";
-            let root = Arguments::command();
-            let is_listed = |name: &str| self.application.verbs().iter().any(|verb| verb.name == name);
-            let others: Vec<&str> = completion::subcommands(&root).filter(|name| !is_listed(name)).collect();
-            text.extend(others.chunks(9).map(|names| format!("    {}\n", names.join(", "))));
-            text += "    help [command]: to explain a command and its options\n";
-        }
-        text + "    help, exit: this text, the end\n"
-    }
+fn help() -> String {
+    let mut text: String = VERBS.iter().map(describe).collect();
+    text += "    a; b; c: several commands as one atomic request\n    \
+             if version(a) = 0 then put a 1 else get a: commands under conditions\n    \
+             \"two words\": quotes make one word of anything\n\
+             Every command of ios works too, with its options, on a line of its own. Ctrl-C ends it:\n";
+    let root = Arguments::command();
+    let is_listed = |name: &str| VERBS.iter().any(|verb| verb.name == name);
+    let others: Vec<&str> = completion::subcommands(&root).filter(|name| !is_listed(name)).collect();
+    text.extend(others.chunks(9).map(|names| format!("    {}\n", names.join(", "))));
+    text + "    help [command]: to explain a command and its options\n    help, exit: this text, the end\n"
 }
 
 fn describe(verb: &Verb) -> String {
@@ -215,14 +197,13 @@ fn on_terminal(interpreter: &mut Interpreter<'_>) -> Result<Exit, Failure> {
     let config = Config::builder().completion_type(CompletionType::List).auto_add_history(true).build();
     let mut editor: Editor<LineHelper, FileHistory> = Editor::with_config(config).map_err(failed)?;
     let for_keys = Global { timeout: COMPLETION_TIMEOUT, ..interpreter.global.clone() };
-    let for_keys = interpreter.is_store().then(|| Connection::open(&for_keys)).transpose()?;
-    editor.set_helper(Some(LineHelper::new(&interpreter.application, for_keys)));
+    editor.set_helper(Some(LineHelper::new(Connection::open(&for_keys)?)));
     let history = history_file();
     if let Some(history) = &history {
         // Fails on the first use, when there is no history yet.
         let _ = editor.load_history(history);
     }
-    line(interpreter.greeting())?;
+    line(greeting())?;
     loop {
         match editor.readline(PROMPT) {
             Ok(typed) => {

@@ -22,7 +22,7 @@ use iosdb_server::{
     http::HttpConfig,
     server::{self, Server, ServerConfig, ServerError, Stopper},
 };
-use iosdb_store::{Application, Limits, Store};
+use iosdb_store::{Limits, Store};
 use std::{
     backtrace::{Backtrace, BacktraceStatus},
     io::{self, Read},
@@ -103,7 +103,7 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, Failure> {
     }
     warn_if_readable(&data);
     file.options.launch = command.describe(file.options.addresses[&id].client.as_ref()).map(Box::new);
-    let server = Server::start(config_of(&file, id, data.clone()), application(&file));
+    let server = Server::start(config_of(&file, id, data.clone()), empty_store(&file));
     let server = server.map_err(|error| start_error(error, &file, &command))?;
     stopper.set(server.stopper()).expect("there is one server");
     thread("free memory", allocator::return_free_memory)?;
@@ -208,18 +208,13 @@ fn ownership_advice(error: &ServerError, command: &ServeCommand<'_>) -> Option<S
 
 /// Starts a member in this process, for `ios bench`.
 pub fn start(file: &ClusterFile, id: NodeId, data: PathBuf) -> Result<Server, Failure> {
-    Server::start(config_of(file, id, data), application(file)).map_err(Failure::server)
+    Server::start(config_of(file, id, data), empty_store(file)).map_err(Failure::server)
 }
 
-/// The replicated application with this member's limit for the state.
-pub fn application(file: &ClusterFile) -> Application {
-    match &file.application {
-        Application::Store(_) => {
-            let state = file.max_state_bytes.unwrap_or_else(|| memory_limit() / 4);
-            Application::Store(Store::new(Limits { state, ..Limits::default() }))
-        }
-        Application::Dummy(dummy) => Application::Dummy(*dummy),
-    }
+/// An empty store with this member's quota.
+pub fn empty_store(file: &ClusterFile) -> Store {
+    let state = file.max_state_bytes.unwrap_or_else(|| memory_limit() / 4);
+    Store::new(Limits { state, ..Limits::default() })
 }
 
 fn config_of(file: &ClusterFile, id: NodeId, data: PathBuf) -> ServerConfig {
@@ -243,7 +238,6 @@ fn config_of(file: &ClusterFile, id: NodeId, data: PathBuf) -> ServerConfig {
         http,
         etcd,
         etcd_version: file.etcd_version,
-        language: file.application.clone(),
         data,
         persistence: file.persistence,
     }

@@ -41,7 +41,7 @@ pub struct ConfigurationDraft {
     /// The store forgets its oldest changes when its history takes more bytes than this. Old revisions can be read and
     /// watched as long as they are remembered.
     pub history_bytes: u64,
-    /// The name of the replicated application. Members with different applications would diverge.
+    /// The name of the replicated service. Members with different services would diverge. `ios` always runs the store.
     pub application: String,
 }
 
@@ -643,8 +643,8 @@ mod tests {
         let error = |change: Change| history.latest().changed_by(&change).unwrap_err();
         assert_eq!(error(change.clone().at_level(level::DISKS)), ConfigurationError::Level);
         assert_eq!(error(Change { disks: vec![], ..change.clone() }), ConfigurationError::Addresses);
-        let dummy = ConfigurationDraft { application: "dummy".to_string(), ..draft.clone() };
-        assert_eq!(error(Change { draft: dummy, ..change.clone() }), ConfigurationError::OtherApplication);
+        let other = ConfigurationDraft { application: "counter".to_string(), ..draft.clone() };
+        assert_eq!(error(Change { draft: other, ..change.clone() }), ConfigurationError::OtherApplication);
         let genesis = history.latest().clone();
         history.see(Index(5), &Batch::change(&change));
         history.see(Index(9), &Batch::change(&Change::of_settings(Epoch(2), draft)));
@@ -660,7 +660,7 @@ mod tests {
         let one = configuration.cluster_id(&[DiskNonce(1), DiskNonce(2)]);
         let other = configuration.cluster_id(&[DiskNonce(1), DiskNonce(3)]);
         assert_ne!(one, other);
-        let dummy = ConfigurationDraft { application: "dummy".to_string(), ..configuration.draft().clone() };
-        assert_ne!(Configuration::new(dummy).unwrap().genesis_hash(), configuration.genesis_hash());
+        let other = ConfigurationDraft { application: "counter".to_string(), ..configuration.draft().clone() };
+        assert_ne!(Configuration::new(other).unwrap().genesis_hash(), configuration.genesis_hash());
     }
 }

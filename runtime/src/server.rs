@@ -38,7 +38,6 @@ use iosdb_net::{
     random,
     timer::Timer,
 };
-use iosdb_store::Application;
 use mio::{Interest, Poll, Waker, net::TcpListener};
 use std::{
     collections::BTreeMap,
@@ -75,8 +74,6 @@ pub struct ServerConfig {
     pub etcd: Option<EtcdConfig>,
     /// The version of etcd that these two ports report.
     pub etcd_version: iosdb_gateway::Version,
-    /// The service whose language text commands use.
-    pub language: Application,
     /// The data directory, which must be formatted.
     pub data: PathBuf,
     /// How writes are made durable.

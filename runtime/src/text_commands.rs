@@ -1,8 +1,7 @@
-//! Settings for text commands that arrive over HTTP: their language, how reads are answered, and how long a request
-//! waits for its outcome.
+//! Settings for text commands that arrive over HTTP: how reads are answered, and how long a request waits
+//! for its outcome.
 
 use iosdb_core::{client::Ask, message::ReadMode, options::Options, service::Access, time::Span};
-use iosdb_store::Application;
 
 /// Time after which a command without an answer is reported as having an unknown outcome.
 pub(crate) const OUTCOME_WITHIN: Span = Span::secs(5);
@@ -10,14 +9,12 @@ pub(crate) const OUTCOME_WITHIN: Span = Span::secs(5);
 /// The settings of one member.
 #[derive(Clone, Debug)]
 pub(crate) struct TextCommands {
-    /// The service whose command language is spoken.
-    pub(crate) language: Application,
     participant_read: bool,
 }
 
 impl TextCommands {
-    pub(crate) fn new(language: Application, options: &Options) -> Self {
-        Self { language, participant_read: options.participant_read }
+    pub(crate) fn new(options: &Options) -> Self {
+        Self { participant_read: options.participant_read }
     }
 
     /// How to send a command to the node. If another member leads (`follows`) and participant reads are enabled, reads

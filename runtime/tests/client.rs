@@ -57,7 +57,6 @@ impl Alone {
             http: None,
             etcd: None,
             etcd_version: iosdb_gateway::Version::default(),
-            language: "kv-store".parse().unwrap(),
             data: root.path().join("n0"),
             persistence: Persistence::None,
         };

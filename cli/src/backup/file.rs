@@ -18,7 +18,7 @@ use iosdb_gateway::{
     export,
 };
 use iosdb_net::clock::unix_ns;
-use iosdb_store::Application;
+use iosdb_store::Store;
 use std::{
     fs::{self, File},
     io::{self, BufRead, BufReader, ErrorKind, IsTerminal, Read},
@@ -34,7 +34,7 @@ const DATE: usize = 16;
 pub fn write(
     target: &Target,
     (cluster, member): (ClusterId, NodeId),
-    state: &mut Machine<Application>,
+    state: &mut Machine<Store>,
     history: &ConfigurationHistory,
 ) -> Result<Head, Failure> {
     let head = Head::new(cluster, member, unix_ns(), state.revision(), state.applied());
@@ -123,7 +123,7 @@ pub struct Backup {
     pub head: Head,
     /// Length of the file.
     pub bytes: u64,
-    pub state: Machine<Application>,
+    pub state: Machine<Store>,
     /// The configuration of the cluster that it comes from.
     pub configuration: ConfigurationDraft,
 }
@@ -138,8 +138,8 @@ pub struct Contents {
 }
 
 impl Contents {
-    pub fn of(state: &Machine<Application>) -> Self {
-        let Application::Store(store) = state.service() else { return Self::default() };
+    pub fn of(state: &Machine<Store>) -> Self {
+        let store = state.service();
         let leases: Vec<LeaseId> = store.leases().collect();
         let leased_keys = store.iter().filter(|pair| leases.binary_search(&pair.marks.lease).is_ok()).count();
         let keys = leased_keys + store.iter().filter(|pair| pair.marks.lease == LeaseId::NONE).count();
@@ -180,7 +180,7 @@ pub fn read(path: &Path, configuration: &Configuration) -> Result<Backup, Failur
     };
     let mut checksum = Checksum::default();
     checksum.add(&line);
-    let mut service = Application::Store(Default::default());
+    let mut service = Store::default();
     service.configure(configuration);
     let mut restorer = Restorer::begin_foreign(Machine::new(service, configuration.session_ttl()));
     let (mut bytes, mut piece) = (0, vec![0; PIECE]);

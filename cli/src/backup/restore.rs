@@ -28,7 +28,7 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, Failure> {
     let Backup { head, state, configuration, .. } = file::read(&arguments.file, &config.configuration)?;
     let (theirs, ours) = (&configuration.application, &config.configuration.draft().application);
     if theirs != ours {
-        let message = format!("the backup is of a cluster with application = \"{theirs}\", not \"{ours}\"");
+        let message = format!("the backup is of a cluster that runs the service {theirs}; ios runs only {ours}");
         return Err(Failure::new(Exit::Usage, message));
     }
     let Contents { keys, leases, leased_keys } = Contents::of(&state);

@@ -31,7 +31,6 @@ use iosdb_core::{
 };
 use iosdb_gateway::Version;
 use iosdb_server::{disk::Persistence, etcd::tls::TlsFiles, server::ClientLimits};
-use iosdb_store::{Application, Store};
 use members::{addresses, check_listen, read_members};
 use std::{collections::BTreeMap, path::Path};
 use values::{ClientsMax, ClientsMemory, LeaseSetting, OptionalPath, StateMax, UnsafePersistence};
@@ -45,7 +44,6 @@ pub struct ClusterFile {
     pub configuration: Configuration,
     /// The settings of each member, except for durability and client limits.
     pub options: Options,
-    pub application: Application,
     /// How records are written to the disk.
     pub persistence: Persistence,
     /// Limits of one member for all its clients together.
@@ -138,9 +136,8 @@ impl ClusterFile {
     fn read(document: Document<'_>) -> Result<(Self, Vec<ResolvedSetting>), ConfigError> {
         let mut root = document.root();
         let mut draft = ConfigurationDraft::default();
-        let mut application = default_application();
         let cluster = root.section("cluster")?;
-        read_cluster(cluster, &mut draft, &mut application)?;
+        read_cluster(cluster, &mut draft)?;
         let members = read_members(&document, root.sections("member")?)?;
         draft.members = members.iter().map(|member| member.id).collect();
         let mut options = Options { addresses: addresses(&members), ..Options::default() };
@@ -183,7 +180,6 @@ impl ClusterFile {
             members,
             configuration,
             options,
-            application,
             persistence,
             limits,
             max_state_bytes,
@@ -269,11 +265,7 @@ pub fn lasting_variables() -> Vec<(String, String)> {
     variables
 }
 
-fn read_cluster(
-    mut section: Section<'_>,
-    draft: &mut ConfigurationDraft,
-    application: &mut Application,
-) -> Result<(), ConfigError> {
+fn read_cluster(mut section: Section<'_>, draft: &mut ConfigurationDraft) -> Result<(), ConfigError> {
     section.set("quorum", &mut draft.quorum)?;
     section.set("window", &mut draft.window)?;
     section.set("index_exclusivity", &mut draft.index_exclusivity)?;
@@ -283,8 +275,6 @@ fn read_cluster(
     draft.lease = lease.0;
     section.set("session_ttl", &mut draft.session_ttl)?;
     section.set_size("history_bytes", &mut draft.history_bytes)?;
-    section.set("application", application)?;
-    draft.application = application.name().to_owned();
     section.finish()
 }
 
@@ -382,10 +372,6 @@ fn read_unsafe(
         options.journal.persistence = options::Persistence::None;
     }
     section.finish()
-}
-
-fn default_application() -> Application {
-    Application::Store(Store::default())
 }
 
 #[cfg(test)]

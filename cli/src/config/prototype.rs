@@ -11,7 +11,7 @@
 //! | `ExplicitCommit`, `ThriftyQuorum` | `[node] explicit_commit`, `thrifty` |
 //! | `[performance]` `WindowSize` | `[cluster] window` |
 //! | `BatchInterval` in ms, `MaxBatch`, `SnapshotInterval`, `Length` | `[node] batch_interval`, `max_batch`, `snapshot_interval`, `length` |
-//! | `[application]` `Name` | `[cluster] application` |
+//! | `[application]` `Name` | nothing: Ios always runs the store. `dummy` becomes a comment that says so |
 //! | `[unsafe]` `DumpPersistentStorage` | `[unsafe] forget` |
 //! | `PersistenceMode` none; fsync or dsync, osync, direct | `[unsafe] persistence` none; `[journal] persistence` dsync, odsync, direct |
 //!
@@ -212,6 +212,18 @@ impl Translation {
         self.members.extend(lines.split('\n').map(|text| Line { text: text.to_owned(), from: entry.line }));
     }
 
+    fn application(&mut self, entry: &IniEntry<'_>) -> Result<(), ConfigError> {
+        match entry.text()? {
+            "kv-store" => {}
+            "dummy" => {
+                let text = "# The application dummy is gone: this cluster runs the key-value store, which has no ping";
+                self.cluster.push(Line { text: text.to_owned(), from: entry.line });
+            }
+            _ => return Err(entry.must_be("kv-store or dummy")),
+        }
+        Ok(())
+    }
+
     fn setting(&mut self, entry: &IniEntry<'_>, all: &[IniEntry<'_>]) -> Result<(), ConfigError> {
         let add = |table: &mut Vec<Line>, key: &str, value: String| {
             table.push(Line { text: format!("{key} = {value}"), from: entry.line });
@@ -238,7 +250,7 @@ impl Translation {
                 add(&mut self.node, "batch_interval", text(&format!("{}ms", entry.number(0, 3_600_000)?)))
             }
             "MaxBatch" => self.max_batch(entry, all)?,
-            "Name" | "Application" => add(&mut self.cluster, "application", text(entry.text()?)),
+            "Name" | "Application" => self.application(entry)?,
             "BeforeForce" | "Timeout" | "Backoff" | "ConnectRandom" => {
                 let instead =
                     if entry.key == "BeforeForce" { "is now the option --before-force" } else { "has no equivalent" };
@@ -353,7 +365,7 @@ PersistenceMode = osync
         let draft = file.configuration.draft();
         assert!(draft.index_exclusivity && draft.implicit_commit);
         assert_eq!((draft.quorum.to_string().as_str(), draft.window), ("non-strict-majority", 5));
-        assert_eq!((file.application.name(), file.persistence), ("dummy", Persistence::Odsync));
+        assert_eq!(file.persistence, Persistence::Odsync);
         let places: Vec<(&str, &str)> = file.members.iter().map(|m| (m.peer.as_str(), m.client.as_str())).collect();
         assert_eq!(places, [("10.0.0.1:8090", "10.0.0.1:8080"), ("[::1]:8091", "[::1]:8081")]);
 
@@ -363,7 +375,7 @@ PersistenceMode = osync
             index_exclusivity = true
             implicit_commit = true
             window = 5
-            application = "dummy"
+            # The application dummy is gone: this cluster runs the key-value store, which has no ping
 
             [node]
             delegate = "1"
@@ -504,7 +516,8 @@ PersistenceMode = osync
         let parameters = "[parameters]\nTimeout = 1500\nBackoff = 50\nConnectRandom = true\nBeforeForce = 4\n";
         let client = convert("client.conf", &format!("{SERVERS}{parameters}Application = dummy\n")).unwrap();
         let file = ClusterFile::parse("ios.toml", &client).unwrap();
-        assert_eq!((file.members.len(), file.application.name()), (2, "dummy"));
+        assert_eq!(file.members.len(), 2);
+        assert!(client.contains("# The application dummy is gone"), "{client}");
         assert!(client.contains("# Timeout has no equivalent\n") && client.contains("--before-force\n"), "{client}");
         check(
             &format!("[addresses]\naddress = 127.0.0.1:8080\naddress = 127.0.0.1:8081\n{parameters}"),

@@ -69,7 +69,7 @@ fn check_with_members(text: &str, error: Expect) {
 fn missing_settings_have_defaults() {
     let file = ClusterFile::parse("ios.toml", MEMBERS).unwrap();
     assert_eq!(file.options, default_options());
-    assert_eq!((file.application.name(), file.persistence), ("kv-store", Persistence::Dsync));
+    assert_eq!(file.persistence, Persistence::Dsync);
     let draft = ConfigurationDraft { members: vec![NodeId(0), NodeId(2)], ..Default::default() };
     assert_eq!(*file.configuration.draft(), draft);
     assert_eq!(file.member(NodeId(2)).unwrap().client, "127.0.0.3:8080");
@@ -86,7 +86,6 @@ implicit_commit = true
 lease = "18ms/600ppm"
 session_ttl = "9s"
 history_bytes = 1048576
-application = "dummy"
 [node]
 explicit_commit = true
 thrifty = "on"
@@ -167,11 +166,11 @@ fn every_key_sets_its_option() {
         lease: Some(Lease { duration: Span::millis(18), clock_error_ppm: 600 }),
         session_ttl: Span::secs(9),
         history_bytes: 1 << 20,
-        application: "dummy".to_owned(),
+        application: "kv-store".to_owned(),
     };
     assert_eq!(file.options, options);
     assert_eq!(*file.configuration.draft(), draft);
-    assert_eq!((file.application.name(), file.persistence), ("dummy", Persistence::Odsync));
+    assert_eq!(file.persistence, Persistence::Odsync);
     assert_eq!(file.max_state_bytes, Some(20));
     let tls = TlsFiles { certificate: "a.pem".into(), key: "b.pem".into(), client_ca: Some("c.pem".into()) };
     assert_eq!(file.tls, Some(tls));
@@ -310,12 +309,6 @@ fn values_out_of_range_are_refused_with_their_line() {
     check_with_members(
         "[node]\nclients_max = 0",
         expect!["ios.toml:2: clients_max in [node] must be a whole number from 1 to 1000000: 0 is out of range"],
-    );
-    check_with_members(
-        "[cluster]\napplication = \"kv\"",
-        expect![[
-            r#"ios.toml:2: application in [cluster] must be "kv-store" or "dummy": there is no application "kv"; choose kv-store or dummy"#
-        ]],
     );
     check_with_members("cluster = 3", expect!["ios.toml:1: cluster must be a table: [cluster]"]);
     check_with_members("[cluster\n", expect!["ios.toml:1: unclosed table, expected `]`"]);

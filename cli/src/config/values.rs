@@ -9,7 +9,6 @@ use iosdb_core::{
 };
 use iosdb_gateway::Version;
 use iosdb_server::disk::Persistence;
-use iosdb_store::{Application, application::UnknownApplication};
 use std::{fmt, path::PathBuf};
 use toml::de::DeValue;
 
@@ -230,16 +229,6 @@ impl TomlValue for LeaseSetting {
     }
     fn write(&self) -> Option<String> {
         self.0.as_ref().map_or_else(|| quoted("off"), quoted)
-    }
-}
-
-impl TomlValue for Application {
-    const EXPECTED: &'static str = "\"kv-store\" or \"dummy\"";
-    fn read(value: &DeValue<'_>) -> Result<Self, String> {
-        value.as_str().ok_or_else(String::new)?.parse().map_err(|error: UnknownApplication| error.to_string())
-    }
-    fn write(&self) -> Option<String> {
-        quoted(self.name())
     }
 }
 

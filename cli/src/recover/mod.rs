@@ -15,7 +15,7 @@ use crate::{
     exit::{Exit, Failure},
     members::{self, leader_of},
     output::{columns, line, notice},
-    serve::{application, write_for_owner},
+    serve::{empty_store, write_for_owner},
     shell_commands::{absolute_text, program, quoted},
 };
 use arguments::{Build, Recover};
@@ -29,7 +29,7 @@ use iosdb_server::{
     directory::Directory,
     server::{self, ServerError},
 };
-use iosdb_store::Application;
+use iosdb_store::Store;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 
@@ -115,7 +115,7 @@ struct Disks {
     rows: Vec<Vec<String>>,
     /// The same as JSON.
     objects: Vec<Value>,
-    recovery: Recovery<Application>,
+    recovery: Recovery<Store>,
     cluster: ClusterId,
     first: NodeId,
     /// Members whose disks are missing.
@@ -133,7 +133,7 @@ impl Disks {
         for path in paths {
             let mut directory = open(path)?;
             let genesis = directory.genesis(&config.configuration);
-            let remains = Remains::read(&genesis, &config.options, application(&config), &mut directory);
+            let remains = Remains::read(&genesis, &config.options, empty_store(&config), &mut directory);
             let remains = remains.map_err(|error| {
                 let mut failure = Failure::server(ServerError::Open { data: path.clone(), error });
                 if global.config.is_none() {
@@ -186,7 +186,7 @@ impl Disks {
     }
 }
 
-fn row(path: &Path, remains: &Remains<Application>, written: Option<u64>) -> Vec<String> {
+fn row(path: &Path, remains: &Remains<Store>, written: Option<u64>) -> Vec<String> {
     vec![
         remains.identity.node.to_string(),
         if remains.is_sealed { "yes" } else { "no" }.to_owned(),

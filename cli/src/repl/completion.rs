@@ -3,7 +3,7 @@
 use crate::{arguments::Arguments, connection::Connection, output::is_unprintable};
 use clap::{Command, CommandFactory};
 use iosdb_core::service::Access;
-use iosdb_store::{Application, Keys, Operation, Outcome, Part, Range, Reply, request::encode};
+use iosdb_store::{Keys, Operation, Outcome, Part, Range, Reply, request::encode, text::VERBS};
 use rustyline::{
     Context, Helper,
     completion::Completer,
@@ -20,27 +20,27 @@ const REQUESTS_MAX: usize = 20;
 
 /// Completes words, and suggests earlier lines.
 pub struct LineHelper {
-    /// The first words of the application's commands.
+    /// The first words of the store's commands.
     verbs: Vec<&'static str>,
-    /// The commands of `ios`, and a connection of its own to find keys. Only the store has them.
-    store: Option<(Command, RefCell<Connection>)>,
+    /// The commands of `ios`.
+    root: Command,
+    /// A connection of its own, to find keys.
+    connection: RefCell<Connection>,
     hinter: HistoryHinter,
 }
 
 impl LineHelper {
-    pub fn new(application: &Application, connection: Option<Connection>) -> Self {
-        let verbs = application.verbs().iter().filter_map(|verb| verb.name.split(' ').next());
-        let store = connection.map(|connection| (Arguments::command(), RefCell::new(connection)));
-        Self { verbs: verbs.chain(["help", "exit"]).collect(), store, hinter: HistoryHinter::new() }
+    pub fn new(connection: Connection) -> Self {
+        let verbs = VERBS.iter().filter_map(|verb| verb.name.split(' ').next());
+        let (root, connection) = (Arguments::command(), RefCell::new(connection));
+        Self { verbs: verbs.chain(["help", "exit"]).collect(), root, connection, hinter: HistoryHinter::new() }
     }
 
     /// What may stand for the word `begun`, after the words `before` of the same command.
     fn candidates(&self, before: &[String], begun: &str) -> BTreeSet<String> {
         let among =
             |names: Vec<&str>| names.into_iter().filter(|name| name.starts_with(begun)).map(Into::into).collect();
-        let Some((root, connection)) = &self.store else {
-            return if before.is_empty() { among(self.verbs.clone()) } else { BTreeSet::new() };
-        };
+        let Self { root, connection, .. } = self;
         let mut words = before.iter().skip_while(|word| ["help", "ios"].contains(&word.as_str())).peekable();
         let Some(first) = words.next().map(|word| word.to_lowercase()) else {
             return among(subcommands(root).chain(self.verbs.iter().copied()).collect());

@@ -13,7 +13,7 @@ use crate::{
 use clap::{CommandFactory, error::ErrorKind};
 use iosdb_core::spelling::nearest;
 use iosdb_store::{
-    application::Invalid,
+    text::Invalid,
     text::{self, VERBS},
 };
 use rustix::process::Signal;
@@ -82,7 +82,7 @@ pub fn read(line: &str, is_request: bool) -> Option<Line> {
 fn program(words: Vec<OsString>, command: Option<Command>) -> Line {
     let invalid = |why: &str| Line::Invalid(Invalid(why.to_owned()).to_string());
     match command {
-        None | Some(Command::Repl(_)) => invalid("this is the interactive client already"),
+        None | Some(Command::Repl) => invalid("this is the interactive client already"),
         Some(Command::Kv(KvCommand::Put { file: Some(file), .. })) if file.as_os_str() == "-" => {
             invalid("standard input holds the commands here; name a file")
         }

@@ -368,14 +368,6 @@ fn screen(bytes: &[u8]) -> String {
 }
 
 #[test]
-fn a_dummy_cluster_takes_its_own_commands() {
-    let cluster = Cluster::start(1, "[cluster]\napplication = \"dummy\"\n");
-    cluster.leader();
-    let answers = "pong\nInvalid command: this cluster understands nothing but ping\n".to_owned();
-    assert_eq!(pipe(&mut cluster.command(&[]), "ping\nget A\n"), (answers, Some(2)));
-}
-
-#[test]
 fn single_commands_report_their_outcome() {
     let cluster = single();
     let run = |arguments: &[&str]| {

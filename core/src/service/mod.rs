@@ -253,3 +253,38 @@ pub trait Service {
     /// The new cluster starts. Revisions and ids continue at `first`, and no earlier revision can be read or watched.
     fn start_restored(&mut self, _first: u64) {}
 }
+
+/// The service without state. It accepts every request, and its replies are empty. For tests of the protocol alone.
+impl Service for () {
+    fn apply(&mut self, _at: &Applied, _request: &[u8], _reply: &mut Vec<u8>) {}
+
+    fn revision(&self) -> Revision {
+        Revision(0)
+    }
+
+    fn abridge(&self, _reply: &[u8], _brief: &mut Vec<u8>) {}
+
+    fn query(&self, _request: &[u8], _reply: &mut Vec<u8>) {}
+
+    fn check(&self, _access: Access, _request: &[u8]) -> Result<(), Objection> {
+        Ok(())
+    }
+
+    fn fingerprint(&self) -> u64 {
+        0
+    }
+
+    fn snapshot_begin(&mut self) {}
+
+    fn snapshot_next(&mut self, _part: &mut Vec<u8>) -> Captured {
+        Captured::End
+    }
+
+    fn snapshot_end(&mut self) {}
+
+    fn blank(&self) -> Self {}
+
+    fn restore(&mut self, _part: &[u8]) -> bool {
+        false
+    }
+}

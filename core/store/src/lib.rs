@@ -18,8 +18,6 @@ extern crate alloc;
 #[cfg(test)]
 extern crate std;
 
-pub mod application;
-pub mod dummy;
 pub mod recipes;
 mod backup;
 pub mod codec;
@@ -39,7 +37,6 @@ mod snapshot;
 mod transaction;
 pub mod watch;
 
-pub use application::Application;
 pub use backup::BackupFilter;
 pub use codec::List;
 pub use leases::{TTL_MAX, TTL_MIN};

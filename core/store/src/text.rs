@@ -40,12 +40,49 @@ mod commands;
 mod parser;
 
 use super::{Brief, Found, Keys, List, Operation, Outcome, Pair, Part, Range, Reply, Revision, paging, request};
-use crate::application::{Invalid, Page, Verb};
-use alloc::{borrow::Cow, format, string::ToString, vec::Vec};
+use alloc::{
+    borrow::Cow,
+    format,
+    string::{String, ToString},
+    vec::Vec,
+};
 use bytes::Bytes;
 use commands::Word;
 pub use commands::is_option;
+use core::fmt;
 use iosdb_core::{service::Access, time::Span};
+
+/// The error for a line that is not a command, with advice. Nothing in the line is executed.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Invalid(pub String);
+
+impl fmt::Display for Invalid {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Invalid command: {}", self.0)
+    }
+}
+
+impl core::error::Error for Invalid {}
+
+/// A text command, for help and completion.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Verb {
+    /// The first word of the command.
+    pub name: &'static str,
+    /// Its arguments, such as `[key] [value]`.
+    pub arguments: &'static str,
+    /// A description for users.
+    pub meaning: &'static str,
+}
+
+/// The first part of a result that is longer than one reply.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Page {
+    /// The text for users.
+    pub text: Vec<u8>,
+    /// The request for the rest, in the same state.
+    pub next: Bytes,
+}
 
 /// The commands, in the order in which the interactive client lists them.
 pub const VERBS: &[Verb] = &[
@@ -79,8 +116,10 @@ pub const VERBS: &[Verb] = &[
     Verb { name: "compact", arguments: "[revision]", meaning: "to forget all states before a revision" },
 ];
 
-/// Parses a line without its line end into a request, and tells whether it only reads.
+/// Parses a line, with or without its line end, into a request, and tells whether it only reads.
 pub fn parse_line(line: &str) -> Result<(Access, Bytes), Invalid> {
+    let line = line.strip_suffix('\n').unwrap_or(line);
+    let line = line.strip_suffix('\r').unwrap_or(line);
     let mut request = Vec::new();
     parser::parse(line, &mut request)?;
     finish(request)

@@ -12,7 +12,7 @@ use iosdb_core::{
         snapshot::{Restorer, Snapshotter},
     },
 };
-use iosdb_store::Application;
+use iosdb_store::Store;
 
 /// A snapshot that a client has copied.
 pub struct Backup {
@@ -22,7 +22,7 @@ pub struct Backup {
 
 impl Backup {
     /// The snapshot of a state that no node has.
-    pub fn of(mut state: Machine<Application>, history: &ConfigurationHistory) -> Self {
+    pub fn of(mut state: Machine<Store>, history: &ConfigurationHistory) -> Self {
         let mut snapshotter = Snapshotter::begin(&mut state, history);
         let (index, state_hash) = (snapshotter.index(), snapshotter.state_hash());
         let mut stream = Vec::new();
@@ -66,7 +66,7 @@ pub fn restore(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
         return Err(format!("{id} is up"));
     }
     let Backup { snapshot, stream } = cluster.backup.as_ref().ok_or("there is no backup")?;
-    let mut service = "kv-store".parse::<Application>().map_err(|error| error.to_string())?;
+    let mut service = Store::default();
     service.configure(&cluster.configuration);
     let mut restorer = Restorer::begin_foreign(Machine::new(service, cluster.configuration.session_ttl()));
     restorer.take(stream).map_err(|_| "the backup is damaged")?;

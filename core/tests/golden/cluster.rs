@@ -13,7 +13,7 @@ use iosdb_core::{
     quorum::QuorumSpec,
     time::{Span, Time},
 };
-use iosdb_store::Application;
+use iosdb_store::Store;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// The connection of the script's only client. With `client=local` the client is inside a node's own process.
@@ -25,7 +25,7 @@ const STEPS_MAX: usize = 20_000;
 #[derive(Default)]
 pub struct Member {
     /// `None` while it is down.
-    pub node: Option<Node<Application>>,
+    pub node: Option<Node<Store>>,
     pub disk: Disk,
     lives: u64,
 }
@@ -185,7 +185,7 @@ impl Cluster {
         self.members.get(&id).is_some_and(|member| member.node.is_some())
     }
 
-    pub fn node(&self, id: NodeId) -> Result<&Node<Application>, String> {
+    pub fn node(&self, id: NodeId) -> Result<&Node<Store>, String> {
         self.members.get(&id).and_then(|member| member.node.as_ref()).ok_or(format!("{id} is down"))
     }
 
@@ -212,7 +212,6 @@ impl Cluster {
         }
         let mut config =
             NodeConfig { node: id, configuration: self.configuration.clone(), options: self.options.clone() };
-        let service = "kv-store".parse::<Application>().expect("the store is an application");
         let member = self.members.get_mut(&id).ok_or("no such member")?;
         member.lives += 1;
         // The machine's name identifies the member and its run.
@@ -220,7 +219,7 @@ impl Cluster {
             launch.machine = format!("{id}/{}", member.lives);
         }
         let seed = u64::from(id.0) << 8 | member.lives;
-        match Node::open(config, service, seed, self.now, &mut member.disk.readable()) {
+        match Node::open(config, Store::default(), seed, self.now, &mut member.disk.readable()) {
             Ok(node) => member.node = Some(node),
             Err(error) => {
                 self.show(format!("{id} does not open: {error}"));
@@ -332,13 +331,12 @@ impl Cluster {
     }
 
     fn reply(&mut self, id: NodeId, response: &ClientResponse) {
-        let service = "kv-store".parse::<Application>().expect("the store is an application");
         self.answer = Some(response.clone());
         if let ClientResponse::Registered { session, .. } = response {
             (self.session, self.sequence) = (Some(*session), Sequence(0));
         }
         let text = |key: RequestKey, payload: &[u8]| {
-            let (Ok(text) | Err(text)) = service.format_reply(&self.requests[&key], payload);
+            let (Ok(text) | Err(text)) = iosdb_store::text::format_reply(&self.requests[&key], payload);
             String::from_utf8_lossy(&text).into_owned()
         };
         let text = match response {

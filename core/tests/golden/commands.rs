@@ -68,7 +68,7 @@ use iosdb_core::{
     service::Access,
     time::Span,
 };
-use iosdb_store::Application;
+use iosdb_store::text;
 
 /// Runs one command.
 pub fn perform(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
@@ -340,8 +340,7 @@ fn request(cluster: &mut Cluster, id: NodeId, verb: &str, arguments: &[&str], ac
     let size = |word: &str| word.strip_suffix("KiB")?.parse::<usize>().ok();
     let expand = |word: &str| size(word).map_or(word.to_string(), |size| "v".repeat(size << 10));
     let expanded = line.split(' ').map(expand).collect::<Vec<_>>().join(" ");
-    let service = "kv-store".parse::<Application>().expect("the store is an application");
-    let (access, payload) = service.parse_line(&expanded).map_err(|_| format!("`{verb}` needs more words"))?;
+    let (access, payload) = text::parse_line(&expanded).map_err(|_| format!("`{verb}` needs more words"))?;
     cluster.ledger.said(&payload, line);
     if access == Access::Read {
         cluster.tag += 1;
@@ -360,8 +359,7 @@ fn request(cluster: &mut Cluster, id: NodeId, verb: &str, arguments: &[&str], ac
 fn read(cluster: &mut Cluster, id: NodeId, mode: &str, words: &[&str]) -> Result<(), String> {
     cluster.node(id)?;
     let line = words.join(" ");
-    let service = "kv-store".parse::<Application>().expect("the store is an application");
-    let (Access::Read, _) = service.parse_line(&line).map_err(|_| format!("`{line}` is not a command"))? else {
+    let (Access::Read, _) = text::parse_line(&line).map_err(|_| format!("`{line}` is not a command"))? else {
         return Err(format!("`{line}` is not a read"));
     };
     pretend(cluster, id, mode, &line)
@@ -370,8 +368,7 @@ fn read(cluster: &mut Cluster, id: NodeId, mode: &str, words: &[&str]) -> Result
 /// Sends any command as a read: a client's claim need not be true.
 fn pretend(cluster: &mut Cluster, id: NodeId, mode: &str, line: &str) -> Result<(), String> {
     cluster.node(id)?;
-    let service = "kv-store".parse::<Application>().expect("the store is an application");
-    let (_, payload) = service.parse_line(line).map_err(|_| format!("`{line}` is not a command"))?;
+    let (_, payload) = text::parse_line(line).map_err(|_| format!("`{line}` is not a command"))?;
     cluster.tag += 1;
     let tag = cluster.tag;
     let request = match mode {
@@ -532,8 +529,7 @@ fn status(cluster: &Cluster, id: NodeId) -> Result<String, String> {
     if !launches.is_empty() {
         line += &format!(" launched={}", launches.join(","));
     }
-    let Application::Store(store) = node.service() else { return Ok(line) };
-    for pair in store.iter() {
+    for pair in node.service().iter() {
         line += &format!(" {}={}", String::from_utf8_lossy(pair.key), String::from_utf8_lossy(pair.value));
     }
     Ok(line)

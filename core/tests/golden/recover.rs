@@ -6,7 +6,7 @@ use iosdb_core::{
     journal,
     recover::{Recovery, Remains},
 };
-use iosdb_store::Application;
+use iosdb_store::Store;
 
 pub fn seal(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
     if cluster.is_up(id) {
@@ -37,7 +37,7 @@ pub fn recover(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
             continue;
         }
         let id = parse_node(word)?;
-        let service = "kv-store".parse::<Application>().map_err(|error| error.to_string())?;
+        let service = Store::default();
         let disk = &mut cluster.members.get_mut(&id).ok_or("no such member")?.disk.readable();
         let remains = Remains::read(&cluster.configuration, &cluster.options, service, disk);
         if let Err(why) = recovery.add(remains.map_err(|error| error.to_string())?) {
@@ -61,7 +61,7 @@ pub fn recover(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
     Ok(())
 }
 
-fn execute(cluster: &mut Cluster, recovery: &mut Recovery<Application>) {
+fn execute(cluster: &mut Cluster, recovery: &mut Recovery<Store>) {
     while let Some((index, digest)) = recovery.execute_next() {
         let text = cluster.ledger.rename(&format!("{index} {digest}"));
         cluster.show(text);

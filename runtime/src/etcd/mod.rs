@@ -154,7 +154,7 @@ pub(crate) struct EtcdPort {
 impl EtcdPort {
     /// The port of a member, which does not listen yet.
     pub(crate) fn of(config: &ServerConfig, connections_max: usize, seed: u64, now: Time) -> Self {
-        let text_commands = TextCommands::new(config.language.clone(), &config.options);
+        let text_commands = TextCommands::new(&config.options);
         let scheme = if config.etcd.as_ref().is_some_and(|etcd| etcd.tls.is_some()) { "https" } else { "http" };
         let port =
             Self::new((scheme, config.clients.clone()), names(config), text_commands, connections_max, seed, now);
@@ -329,8 +329,7 @@ impl EtcdPort {
                 tls: tls.as_ref(),
                 handshake_failures: self.handshake_failures,
             };
-            let language = &self.text_commands.language;
-            let page = http::page(&request, page_data, traffic, language, self.gateway.names(), self.version);
+            let page = http::page(&request, page_data, traffic, self.gateway.names(), self.version);
             let response = match page {
                 Page::Ready(response) => response,
                 Page::Ask(_) if self.gateway.is_crowded() => {
@@ -390,7 +389,7 @@ impl EtcdPort {
         for (request, outcome) in self.sessions.ended() {
             match self.commands.remove(&request) {
                 Some((connection, stream, form)) => {
-                    let response = http::answer(&outcome, &form, &self.text_commands.language);
+                    let response = http::answer(&outcome, &form);
                     self.gateway.respond_to(connection, stream, response.into_http());
                 }
                 None => self.gateway.complete(request, outcome),

@@ -65,7 +65,7 @@ fn side(status: Status) -> Side {
     let address = listener.local_addr().unwrap();
     let poll = Poll::new().unwrap();
     poll.registry().register(&mut listener, Source::WebListener.token(), Interest::READABLE).unwrap();
-    let text_commands = TextCommands::new("kv-store".parse().unwrap(), &Options::default());
+    let text_commands = TextCommands::new(&Options::default());
     let names = Names::default();
     let mut port = EtcdPort::new(("http", String::new()), names, text_commands, CONNECTIONS, 1, Time(1));
     port.listen(listener, "HTTP", None);

@@ -16,7 +16,7 @@ use iosdb_core::{
     service::Access,
 };
 use iosdb_gateway::percent_decoded;
-use iosdb_store::Application;
+use iosdb_store::text;
 
 /// A command for the service.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -41,12 +41,12 @@ pub(crate) enum Form {
 pub(super) const METHODS: &str = "GET, HEAD, POST, OPTIONS";
 
 /// Parses a request to `/request`.
-pub(super) fn read(request: &Request<Bytes>, language: &Application) -> Result<Command, Response> {
+pub(super) fn read(request: &Request<Bytes>) -> Result<Command, Response> {
     if ![Method::GET, Method::HEAD, Method::POST].contains(request.method()) {
         let why = "send a command with GET or POST; HEAD works for commands that only read";
         return Err(Response::text(405, why).with("Allow", METHODS));
     }
-    let (access, payload) = parse(request, language)?;
+    let (access, payload) = parse(request)?;
     if request.method() == Method::HEAD && access == Access::Write {
         return Err(Response::text(405, "HEAD must not change anything").with("Allow", "GET, POST"));
     }
@@ -55,30 +55,30 @@ pub(super) fn read(request: &Request<Bytes>, language: &Application) -> Result<C
 
 /// Parses a command line from the body, or the words of one command from the path. Path words are already separate, so
 /// they may contain any bytes, and none of them can inject another command.
-fn parse(request: &Request<Bytes>, language: &Application) -> Result<(Access, Bytes), Response> {
+fn parse(request: &Request<Bytes>) -> Result<(Access, Bytes), Response> {
     let path = request.uri().path().strip_prefix("/request").expect("the caller looked").trim_start_matches('/');
     let parsed = match (path.is_empty(), request.body().is_empty()) {
         (true, _) => {
             let why = "the line is not UTF-8; write other bytes with PUT /keys/NAME";
             let line = std::str::from_utf8(request.body()).map_err(|_| Response::text(400, why))?;
-            language.parse_line(line)
+            text::parse_line(line)
         }
         (false, false) => return Err(Response::text(400, "send the command in the path or in the body, not in both")),
         (false, true) => {
             let words: Option<Vec<Vec<u8>>> = path.split('/').map(percent_decoded).collect();
             let words = words.ok_or_else(|| Response::text(400, "the path is not percent-encoded; write % as %25"))?;
-            language.parse_words(&words.iter().map(|word| &word[..]).collect::<Vec<_>>())
+            text::parse_words(&words.iter().map(|word| &word[..]).collect::<Vec<_>>())
         }
     };
     parsed.map_err(|invalid| Response::text(400, invalid.to_string()))
 }
 
 /// The response for the outcome of a command.
-pub(crate) fn answer(outcome: &Outcome, form: &Form, language: &Application) -> Response {
+pub(crate) fn answer(outcome: &Outcome, form: &Form) -> Response {
     match outcome {
         Outcome::Done { revision, reply } => match form {
             Form::Text(request) => {
-                let (status, text) = match language.format_reply(request, reply) {
+                let (status, text) = match text::format_reply(request, reply) {
                     Ok(text) => (200, text),
                     Err(text) => (500, text),
                 };
@@ -114,9 +114,8 @@ mod tests {
     use iosdb_store::{Operation, request::encode};
 
     fn read(method: &str, path: &str, body: &str) -> Result<(Access, Bytes), u16> {
-        let language: Application = "kv-store".parse().unwrap();
         let request = request(method, path, "").map(|_| body.to_owned().into());
-        super::read(&request, &language).map(|command| (command.access, command.payload)).map_err(|no| no.status)
+        super::read(&request).map(|command| (command.access, command.payload)).map_err(|no| no.status)
     }
 
     fn path(method: &str, path: &str) -> Result<(Access, Bytes), u16> {
@@ -128,7 +127,7 @@ mod tests {
     }
 
     fn line(line: &str) -> Result<(Access, Bytes), u16> {
-        Ok("kv-store".parse::<Application>().unwrap().parse_line(line).unwrap())
+        Ok(text::parse_line(line).unwrap())
     }
 
     #[test]

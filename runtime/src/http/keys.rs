@@ -19,7 +19,7 @@ use bytes::Bytes;
 use http::{HeaderValue, Method, Request};
 use iosdb_core::{ids::Revision, service::Access};
 use iosdb_gateway::percent_decoded;
-use iosdb_store::{Application, Brief, Operation, Outcome, Reply, Transaction, request::encode};
+use iosdb_store::{Brief, Operation, Outcome, Reply, Transaction, request::encode};
 
 /// The path before a key's name.
 pub(super) const PREFIX: &str = "/keys/";
@@ -27,10 +27,7 @@ pub(super) const PREFIX: &str = "/keys/";
 pub(super) const METHODS: &str = "GET, HEAD, PUT, DELETE, OPTIONS";
 
 /// Parses a request for a key.
-pub(super) fn read(request: &Request<Bytes>, language: &Application) -> Result<Command, Response> {
-    if !matches!(language, Application::Store(_)) {
-        return Err(Response::text(404, format!("this cluster runs {}, which has no keys", language.name())));
-    }
+pub(super) fn read(request: &Request<Bytes>) -> Result<Command, Response> {
     let name = request.uri().path().strip_prefix(PREFIX).expect("the caller looked");
     if name.is_empty() || request.uri().query().is_some() {
         let why = "the name of a key must follow /keys/; write a question mark in it as %3F, and a percent sign as %25";
@@ -115,7 +112,7 @@ mod tests {
             let name = http::HeaderName::from_bytes(name.as_bytes()).unwrap();
             request.headers_mut().insert(name, value.parse().unwrap());
         }
-        let command = super::read(&request, &"kv-store".parse().unwrap());
+        let command = super::read(&request);
         command.map(|command| command.payload).map_err(|response| response.status)
     }
 

@@ -14,7 +14,6 @@ use iosdb_gateway::{
     Version,
     browsers::{self, Names},
 };
-use iosdb_store::Application;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Page {
@@ -32,7 +31,6 @@ pub(crate) fn page(
     request: &Request<Bytes>,
     page_data: &PageData<'_>,
     traffic: Traffic<'_>,
-    language: &Application,
     names: &Names,
     etcd_version: Version,
 ) -> Page {
@@ -48,7 +46,7 @@ pub(crate) fn page(
         return Page::Ready(Response::text(200, methods).with("Allow", methods));
     }
     if is_key || is_command {
-        let command = if is_key { keys::read(request, language) } else { command::read(request, language) };
+        let command = if is_key { keys::read(request) } else { command::read(request) };
         let checked = command.and_then(|command| {
             let check = browsers::check(request, names, command.access);
             check.map(|()| command).map_err(|why| Response::text(403, why))

@@ -48,7 +48,7 @@ fn a_snapshot_holds_the_configuration_of_its_index_and_the_next_one() {
     }
     assert_eq!(load.history.parts().len(), 2);
     let whole = load.snapshot();
-    let other = Configuration::new(ConfigurationDraft { application: "dummy".into(), ..Default::default() }).unwrap();
+    let other = Configuration::new(ConfigurationDraft { application: "counter".into(), ..Default::default() }).unwrap();
     assert_eq!(Restorer::begin(&load.machine, &other).take(&whole[0]), Err(BadSnapshot), "of another cluster");
 }
 

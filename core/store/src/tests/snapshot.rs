@@ -1,6 +1,6 @@
 //! Tests of snapshots: taken in steps under load, restored, and restored from invalid data.
 
-use crate::{Application, Operation, Store, request::encode};
+use crate::{Operation, Store, request::encode};
 use alloc::{vec, vec::Vec};
 use iosdb_core::{
     batch::{Batch, BatchBuilder, Command, Stamp},
@@ -151,15 +151,13 @@ fn a_snapshot_that_is_given_up_leaves_nothing_behind() {
 }
 
 #[test]
-fn the_service_without_state_has_a_snapshot_too() {
-    for name in ["dummy", "kv-store"] {
-        let mut load = Load::new(name.parse::<Application>().unwrap(), 1);
-        (0..10).for_each(|_| load.apply());
-        let (index, state_hash) = (load.machine.applied(), load.machine.state_hash());
-        let blocks = load.snapshot(100, 1);
-        let (restored, _) = load.restore(&blocks).unwrap().finish(index, state_hash).unwrap();
-        assert_eq!(restored.state_hash(), state_hash, "{name}");
-    }
+fn a_service_without_state_has_a_snapshot_too() {
+    let mut load = Load::new((), 1);
+    (0..10).for_each(|_| load.apply());
+    let (index, state_hash) = (load.machine.applied(), load.machine.state_hash());
+    let blocks = load.snapshot(100, 1);
+    let (restored, _) = load.restore(&blocks).unwrap().finish(index, state_hash).unwrap();
+    assert_eq!(restored.state_hash(), state_hash);
 }
 
 #[test]

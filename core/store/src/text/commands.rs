@@ -1,7 +1,7 @@
 //! Single commands: from their words to an operation.
 
-use super::VERBS;
-use crate::{Attach, Keys, List, Operation, Part, Put, Range, Transaction, application::Invalid, codec::Item};
+use super::{Invalid, VERBS};
+use crate::{Attach, Keys, List, Operation, Part, Put, Range, Transaction, codec::Item};
 use alloc::{
     borrow::Cow,
     format,

@@ -1,12 +1,11 @@
 //! The grammar of command lines: words, quotes, semicolons, and `if ... then ... else ...`.
 
 use super::{
-    VERBS,
+    Invalid, VERBS,
     commands::{Word, lease, number, push_command},
 };
 use crate::{
     Compare, Keys, List, Operation, Relation, Target,
-    application::Invalid,
     codec::Item,
     request::{BadRequest, DEPTH_MAX},
 };

@@ -5,7 +5,6 @@ use crate::{
     Store,
     request::{OPERATIONS_MAX, encode},
 };
-use alloc::string::String;
 use iosdb_core::{
     ids::Index,
     service::{Applied, Service},
@@ -345,4 +344,11 @@ fn answers_that_are_not_whole_are_errors() {
     assert!(page(&next, revision, &reply).is_none() && format_reply(&next, &reply).unwrap().starts_with(b"c, v"));
 
     assert_eq!(format_reply(b"", b"").unwrap_err(), b"error: the bytes are not a reply of the key-value store");
+}
+
+#[test]
+fn line_ends_are_ignored() {
+    for end in ["\n", "\r\n", "\r"] {
+        assert_eq!(parse_line(&format!("count{end}")), parse_words(&[b"count"]), "{end:?}");
+    }
 }

@@ -7,7 +7,6 @@ use iosdb_core::{
     message::ClientRequest,
     time::Span,
 };
-use iosdb_store::dummy::Dummy;
 
 /// What explored members run.
 #[derive(Clone, Debug)]
@@ -20,7 +19,7 @@ pub struct Program {
 
 impl Default for Program {
     fn default() -> Self {
-        Self { service: AnyService::Other(Box::new(Dummy)), writes: Vec::new() }
+        Self { service: AnyService::Other(Box::new(())), writes: Vec::new() }
     }
 }
 
