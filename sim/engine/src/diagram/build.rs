@@ -9,9 +9,8 @@ use super::{
 use crate::{
     outcome::Outcome,
     report,
-    scenario::{Action, End as Who, MessageKind, Scenario, Target},
+    scenario::{Action, End as Who, MessageKind, Scenario, Target, faults::Slow},
     world::{
-        faults::Slow,
         item::Life,
         network::BlockId,
         trace_event::{MessageId, Reply, TraceEvent},

@@ -8,7 +8,7 @@ use super::{disk::Disk, essence::essence, program::Program};
 use crate::{
     guard::caught,
     oracle::Oracle,
-    simulation::AnyService,
+    subject::AnyService,
     world::{
         item::Life,
         trace_event::{DiskWork, TraceEvent},

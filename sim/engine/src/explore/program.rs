@@ -1,6 +1,6 @@
 //! The service of explored members, and the writes of their clients.
 
-use crate::simulation::AnyService;
+use crate::subject::AnyService;
 use bytes::Bytes;
 use iosdb_core::{
     ids::{Index, Sequence, SessionId},

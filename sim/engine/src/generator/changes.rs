@@ -6,11 +6,9 @@ use crate::{
     scenario::{
         Action, Condition, End, EventKind, Flap, Lasting, Line, MessageFate, MessageKind, Override, Percent, Scenario,
         Target, Trigger, Who, check,
-    },
-    world::{
-        fault_budget::spares_somebody,
         faults::{Change, Crash, CrashAll, Members, Partition, Power, Reconfigure, Replace, Retry, Settings, Sides},
     },
+    world::fault_budget::spares_somebody,
 };
 use iosdb_core::{
     configuration::{Configuration, ConfigurationDraft},

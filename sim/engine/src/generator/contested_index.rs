@@ -10,8 +10,9 @@ use super::draw::Draw;
 use crate::{
     scenario::{
         Action, Condition, EventKind, Line, MessageFate, MessageKind, Override, Scenario, Target, Trigger, Who,
+        faults::Isolate,
     },
-    world::{Moment, World, faults::Isolate},
+    world::{Moment, World},
 };
 use iosdb_core::{ids::View, time::Span};
 

@@ -5,19 +5,18 @@ use super::{
     Kinds,
     draw::{Draw, two_digits},
     links::order,
+    single_faults::single_faults,
 };
 use crate::{
     scenario::{
         Action, Cluster, Condition, End, EventKind, Line, Liveness, MessageFate, MessageKind, Override, Percent,
         Scenario, Target, Trigger, Who,
-    },
-    world::{
-        fault_budget::spares_somebody,
         faults::{
-            self, CopyDisk, Crash, CrashAll, Damage, Isolate, Lie, Partition, Pause, Power, Ppm, RestoreDisk, Rot,
-            RotPart, Sides, Skew, WipeDisk,
+            CopyDisk, Crash, CrashAll, Damage, Isolate, Lie, Partition, Pause, Power, Ppm, RestoreDisk, Rot, RotPart,
+            Sides, Skew, WipeDisk,
         },
     },
+    world::fault_budget::spares_somebody,
 };
 use iosdb_core::{
     configuration::Lease,
@@ -144,7 +143,7 @@ pub(super) fn plan(draw: &mut Draw, kinds: &Kinds, scenario: &mut Scenario) {
     let nodes = scenario.cluster.nodes;
     let mut random = Random { draw, kinds, scenario, lines: Vec::new() };
     if !kinds.calm {
-        faults::generate(&mut random);
+        single_faults(&mut random);
     }
     let mut lines = random.lines;
     if kinds.order && nodes > 1 {

@@ -2,12 +2,10 @@
 //! or the old leader is cut off or paused right after it has handed over.
 
 use super::draw::Draw;
-use crate::{
-    scenario::{
-        Action, Condition, End, EventKind, Line, MessageFate, MessageKind, Override, Percent, Scenario, Target,
-        Trigger, Who,
-    },
-    world::faults::{Blocked, Crash, Damage, FillDisk, Partition, Pause, Power, Rot, RotPart, Sides, Transfer},
+use crate::scenario::{
+    Action, Condition, End, EventKind, Line, MessageFate, MessageKind, Override, Percent, Scenario, Target, Trigger,
+    Who,
+    faults::{Blocked, Crash, Damage, FillDisk, Partition, Pause, Power, Rot, RotPart, Sides, Transfer},
 };
 use iosdb_core::{
     ids::NodeId,

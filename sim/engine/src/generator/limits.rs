@@ -1,78 +1,14 @@
-//! The limits of numeric settings. Code on either side of a limit is only tested by runs with such values.
-//!
-//! Half of all seeds set a few settings to an end of their range, and a campaign must meet every one of them.
+//! Half of all seeds set a few settings to an end of their range ([`crate::coverage::limits`]).
 
 use super::draw::Draw;
-use crate::scenario::{Cluster, NODES_MAX, Scenario, Workload, fields::Record};
+use crate::{
+    coverage::limits::{CLUSTER, WORKLOAD},
+    scenario::{Cluster, Scenario, Workload, fields::Record},
+};
 use iosdb_core::journal::segment_bytes_min;
-
-/// A key of a directive, and the values at which its range ends. Where a value cannot be reached in a short run, or
-/// would only keep the cluster from its work, the end is the furthest useful one.
-type Limits = &'static [(&'static str, &'static [&'static str])];
-
-const CLUSTER: Limits = &[
-    // With a window of 512, promises and fetches come in pieces.
-    ("window", &["1", "512"]),
-    ("clients", &["1", "16"]),
-    // Only the latest revision is remembered, or all of them.
-    ("history_bytes", &["1", "268435456"]),
-    ("max_batch", &["1", "1048576"]),
-    ("max_batch_bytes", &["1", "16777216"]),
-    ("queue_max", &["1", "65536"]),
-    ("reads_max", &["1", "65536"]),
-    ("snapshot_interval", &["0", "1", "100000"]),
-    ("snapshot_growth", &["0", "1", "33554432"]),
-    ("length", &["32", "1000000"]),
-    ("length_bytes", &["1024", "1073741824"]),
-    ("snapshot_block", &["64", "524288"]),
-    ("segment_records", &["16", "128"]),
-];
-
-const WORKLOAD: Limits = &[
-    ("keys", &["1", "200"]),
-    ("in_flight", &["1", "64"]),
-    // Larger than a block of the journal, and than everything that is copied instead of referred to.
-    ("value", &["1", "5000"]),
-    ("watches", &["0", "8"]),
-    ("lockers", &["0", "16"]),
-];
 
 /// Bytes by which locks and transfers lengthen the history in a millisecond. Most runs need less.
 const LOCK_BYTES: u64 = 16;
-
-/// The sizes of clusters. The largest is the protocol's limit.
-const NODES: [u8; 8] = [1, 2, 3, 4, 5, 6, 7, NODES_MAX];
-
-/// Number of limits.
-pub const COUNT: usize = NODES.len() + ends(CLUSTER) + ends(WORKLOAD);
-
-const fn ends(limits: Limits) -> usize {
-    let (mut sum, mut row) = (0, 0);
-    while row < limits.len() {
-        sum += limits[row].1.len();
-        row += 1;
-    }
-    sum
-}
-
-fn pairs(limits: Limits) -> impl Iterator<Item = (&'static str, &'static str)> {
-    limits.iter().flat_map(|(key, ends)| ends.iter().map(move |end| (*key, *end)))
-}
-
-/// The limits in words, in the order of their numbers.
-pub fn names() -> impl Iterator<Item = String> {
-    let settings = pairs(CLUSTER).chain(pairs(WORKLOAD)).map(|(key, end)| format!("{key}={end}"));
-    NODES.iter().map(|nodes| format!("nodes={nodes}")).chain(settings)
-}
-
-/// The numbers of the limits at which a scenario is.
-pub fn met(scenario: &Scenario) -> impl Iterator<Item = usize> {
-    let Scenario { cluster, workload, .. } = scenario;
-    let nodes = NODES.iter().map(move |nodes| *nodes == cluster.nodes);
-    let cluster = pairs(CLUSTER).map(move |(key, end)| cluster.get(key).as_deref() == Some(end));
-    let workload = pairs(WORKLOAD).map(move |(key, end)| workload.get(key).as_deref() == Some(end));
-    nodes.chain(cluster).chain(workload).enumerate().filter(|(_, met)| *met).map(|(number, _)| number)
-}
 
 /// In half of all seeds, sets one to three settings to an end of their range.
 pub(super) fn at_limits(draw: &mut Draw, scenario: &mut Scenario) {
@@ -121,9 +57,12 @@ pub(super) fn keep_snapshots_short(Scenario { cluster, workload, run, .. }: &mut
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::generator::{Profile, generate};
+    use crate::{
+        coverage::limits::{COUNT, met, names},
+        generator::{Profile, generate},
+    };
 
-    /// Numeric keys without a row above: their ends depend on other settings, or are drawn anyway.
+    /// Numeric keys without a row in the tables: their ends depend on other settings, or are drawn anyway.
     const ELSEWHERE: &[&str] = &[
         "nodes",
         "spares",

@@ -1,9 +1,9 @@
 //! Generates the faults of links: partitions of all shapes, clogs, message priorities.
 
 use super::draw::Draw;
-use crate::{
-    scenario::{Action, Cluster, End, Flap, Lasting, Order, RankedBy, Scenario},
-    world::faults::{Clog, Cut, Isolate, Partition, Rerank, Sides},
+use crate::scenario::{
+    Action, Cluster, End, Flap, Lasting, Order, RankedBy, Scenario,
+    faults::{Clog, Cut, Isolate, Partition, Rerank, Sides},
 };
 use iosdb_core::{
     ids::NodeId,

@@ -9,12 +9,10 @@ use super::{
     faults::plan,
     kinds,
 };
-use crate::{
-    scenario::{
-        Action, ClientId, Cluster, Condition, Disk, Flap, Lasting, Line, Links, Liveness, Processor, Scenario, Target,
-        Workload,
-    },
-    world::faults::{Crash, CrashAll, Disconnect, Load, Members, Narrow, Power, Rate, Slow, Writes},
+use crate::scenario::{
+    Action, ClientId, Cluster, Condition, Disk, Flap, Lasting, Line, Links, Liveness, Processor, Scenario, Target,
+    Workload,
+    faults::{Crash, CrashAll, Disconnect, Load, Members, Narrow, Power, Rate, Slow, Writes},
 };
 use iosdb_core::{
     ids::NodeId,

@@ -7,11 +7,11 @@
 
 use super::draw::Draw;
 use crate::{
-    scenario::{Action, Condition, Line, Scenario, Target, Trigger, Who},
-    world::{
-        Moment, World,
+    scenario::{
+        Action, Condition, Line, Scenario, Target, Trigger, Who,
         faults::{Crash, Isolate, Pause, Power},
     },
+    world::{Moment, World},
 };
 use iosdb_core::time::Span;
 

@@ -6,12 +6,10 @@
 //! unchanged.
 
 use super::{draw::Draw, faults::interrupted_leaders};
-use crate::{
-    scenario::{
-        Action, ClientId, Condition, End, EventKind, Line, Links, Liveness, MessageFate, MessageKind, Override,
-        Percent, Scenario, Target, Trigger, Who,
-    },
-    world::faults::{self, Crash, Damage, Power, Rot, RotPart, Sides},
+use crate::scenario::{
+    Action, ClientId, Condition, End, EventKind, Line, Links, Liveness, MessageFate, MessageKind, Override, Percent,
+    Scenario, Target, Trigger, Who,
+    faults::{self, Crash, Damage, Power, Rot, RotPart, Sides},
 };
 use iosdb_core::{
     ids::{Index, NodeId},

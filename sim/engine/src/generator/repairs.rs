@@ -5,9 +5,9 @@
 //! before has reported itself complete. Meanwhile another member is cut off and never gets the batches.
 
 use super::draw::Draw;
-use crate::{
-    scenario::{Action, Condition, EventKind, Line, Scenario, Target, Trigger, Who},
-    world::faults::{Crash, Damage, Isolate, Power, Rot, RotPart},
+use crate::scenario::{
+    Action, Condition, EventKind, Line, Scenario, Target, Trigger, Who,
+    faults::{Crash, Damage, Isolate, Power, Rot, RotPart},
 };
 use iosdb_core::{
     ids::{Index, NodeId},

@@ -5,9 +5,9 @@
 //! by then, such as a timer that is not set or a client that is forgotten, shows in the rest of it.
 
 use super::draw::{Draw, two_digits};
-use crate::{
-    scenario::{Action, Condition, Line, Links, Order, Scenario, Target},
-    world::faults::{Crash, Heal, Isolate, Pause, Power, Restart, Resume},
+use crate::scenario::{
+    Action, Condition, Line, Links, Order, Scenario, Target,
+    faults::{Crash, Heal, Isolate, Pause, Power, Restart, Resume},
 };
 use iosdb_core::{
     ids::{NodeId, NodeSet},

@@ -1,7 +1,7 @@
 //! Directives of the form `name key=value ...`. One table for each record serves parsing, printing and suggestions.
 
 use super::{Cluster, Disk, Links, Processor, Workload};
-use crate::world::faults::Writes;
+use crate::scenario::faults::Writes;
 use iosdb_core::{
     configuration::Lease,
     options::{Delegate, Participant, Seal, Thrifty},

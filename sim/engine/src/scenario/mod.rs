@@ -27,6 +27,7 @@
 pub(crate) mod argument;
 pub mod check;
 pub mod event;
+pub mod faults;
 pub mod fields;
 pub(crate) mod line;
 pub mod operation;
@@ -36,9 +37,9 @@ pub mod plan;
 mod print;
 pub mod words;
 
-pub use crate::world::faults::Action;
 pub use argument::{ClientId, Flap, Lasting, Target};
 pub use event::{EventKind, MessageKind};
+pub use faults::Action;
 pub use fields::Percent;
 pub use operation::{Operation, Verb, Workload};
 pub use order::{Order, RankedBy};

@@ -9,7 +9,7 @@ use super::{
     line, order,
     words::{Word, split},
 };
-use crate::{oracle::Oracle, world::faults::Action};
+use crate::{oracle::Oracle, scenario::Action};
 use iosdb_core::{
     ids::{Epoch, NodeId, View},
     spelling::nearest,

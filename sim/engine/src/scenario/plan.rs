@@ -1,7 +1,7 @@
 //! The plan of a scenario: faults and client operations with their conditions, and overrides of random decisions.
 
 use super::{ClientId, EventKind, MessageKind, parse::node};
-use crate::world::faults::Action;
+use crate::scenario::Action;
 use iosdb_core::{
     ids::{NodeId, View},
     time::{Span, Time},

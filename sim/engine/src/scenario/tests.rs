@@ -100,7 +100,7 @@ fn a_scenario_with_every_kind_of_line_reads_back_unchanged() {
     let text = EVERYTHING.replace("CLUSTER", CLUSTER).replace("WORKLOAD", WORKLOAD);
     let scenario: Scenario = text.parse().unwrap();
     assert_eq!(scenario.to_string(), text);
-    for name in crate::world::faults::NAMES {
+    for name in faults::NAMES {
         let form = name.replace("cX", "c");
         assert!(text.lines().any(|line| format!("{line} ").contains(&format!(" {form}"))), "{name} is missing above");
     }

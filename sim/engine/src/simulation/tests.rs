@@ -1,7 +1,7 @@
 //! Tests of simulated services: a correct one passes, and each kind of mistake is found.
 
-use super::{judge::Call, *};
-use crate::oracle::Oracle;
+use super::*;
+use crate::{oracle::Oracle, subject::Call};
 use iosdb_core::{
     ids::Revision,
     service::{Access, Applied, Captured, Objection},

@@ -21,7 +21,7 @@
 //! time, because clients that repeat their requests can overload it for any length of time.
 
 use super::{Phase, World, client_driver::OPERATOR, coverage::has_lost_state, network::Arrivals, process::Impairment};
-use crate::{coverage::sometimes, oracle::Oracle, outcome::Counter, scenario::Scenario, simulation::AnyService};
+use crate::{coverage::sometimes, oracle::Oracle, outcome::Counter, scenario::Scenario, subject::AnyService};
 use iosdb_core::{
     Node,
     batch::Batch,

@@ -6,64 +6,20 @@ use super::{
     fault_budget::{Choice, SNAPSHOT_HEADER, SNAPSHOT_ROT},
     trace_event::FaultText,
 };
-use crate::{choice::Stream, coverage::sometimes, outcome::Counter, scenario::argument::Keyword};
+use crate::{
+    choice::Stream,
+    coverage::sometimes,
+    outcome::Counter,
+    scenario::{
+        argument::Keyword,
+        faults::{Damage, RotPart},
+    },
+};
 use iosdb_core::{
     ids::NodeId,
     interface::{DiskAction, FileId, Timer},
     journal::Fact,
 };
-
-/// The part of a disk that rots.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum RotPart {
-    /// Part of the newest snapshot.
-    Snapshot,
-    /// The body of a record.
-    Body,
-    /// The id slot of a record.
-    Slot,
-    /// One of the six identity slots.
-    Identity,
-    /// A whole log file that contains records. It is filled with noise or zeros, or becomes unreadable.
-    Segment,
-}
-
-impl Keyword for RotPart {
-    const WHAT: &'static str = "part of a journal";
-    const WORDS: &'static [(&'static str, Self)] = &[
-        ("body", RotPart::Body),
-        ("slot", RotPart::Slot),
-        ("identity", RotPart::Identity),
-        ("snapshot", RotPart::Snapshot),
-        ("segment", RotPart::Segment),
-    ];
-}
-
-/// The kind of damage.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Damage {
-    /// A single bit is flipped.
-    Bit,
-    /// The whole part is overwritten with random bytes.
-    Whole,
-    /// The whole part is overwritten with zeros, like a lost write.
-    Zero,
-    /// The whole part is overwritten with another part of the same kind, like a misdirected write.
-    Misdirected,
-    /// The bytes stay unchanged, but cannot be read until they are written again.
-    Unreadable,
-}
-
-impl Keyword for Damage {
-    const WHAT: &'static str = "kind of damage";
-    const WORDS: &'static [(&'static str, Self)] = &[
-        ("bit", Damage::Bit),
-        ("whole", Damage::Whole),
-        ("zero", Damage::Zero),
-        ("misdirected", Damage::Misdirected),
-        ("unreadable", Damage::Unreadable),
-    ];
-}
 
 impl World {
     /// Damages durable bytes of a node's disk, as far as the rules allow. Returns whether anything was damaged.

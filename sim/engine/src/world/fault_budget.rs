@@ -57,10 +57,12 @@
 //!
 //! Rot affects durable bytes only. Crashes decide about data in the page cache.
 
-use super::faults::{Damage, RotPart};
 use crate::{
     choice::{Chooser, Stream},
-    scenario::{Action, Scenario},
+    scenario::{
+        Action, Scenario,
+        faults::{Damage, RotPart},
+    },
 };
 use iosdb_core::{
     configuration::Configuration,

@@ -1,7 +1,7 @@
 //! Formats the members' disks, empty or with the state of a backup.
 
 use super::World;
-use crate::{choice::Stream, outcome::Counter, simulation::AnyService};
+use crate::{choice::Stream, outcome::Counter, subject::AnyService};
 use iosdb_core::{
     backup::{DISTANCE, Origin, Restoration, RestoredLeases},
     configuration::Configuration,

@@ -13,7 +13,7 @@ use crate::{
     oracle::Oracle,
     outcome::Counter,
     scenario::{End, SyncFate, Target},
-    simulation::AnyService,
+    subject::AnyService,
 };
 use iosdb_core::{
     Node, NodeConfig, OpenError,

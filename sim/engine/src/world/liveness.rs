@@ -25,7 +25,7 @@ use super::{
 use crate::{
     oracle::Oracle,
     scenario::{Liveness, Operation, Target, Verb},
-    simulation::AnyService,
+    subject::AnyService,
 };
 use iosdb_core::{
     Node,

@@ -25,7 +25,7 @@
 //! | `frames` | messages encoded as bytes, intact and damaged |
 //! | `notes` | counters of the trace events that nodes report |
 //! | [`trace_event`], `trace` | the trace of a run |
-//! | [`plan`], [`faults`] | triggers, and the table of faults with their effects |
+//! | [`plan`], `faults` | triggers, and the effects of faults |
 //! | `lifecycle`, `clogged_links` | starts and stops, and messages that wait |
 //! | `bit_rot`, `lying_disk`, [`fault_budget`] | damage to disks, and its limits |
 //! | `availability` | what a healthy part of the cluster owes its clients |
@@ -52,7 +52,7 @@ mod driver;
 pub mod event_queue;
 mod extents;
 pub mod fault_budget;
-pub mod faults;
+mod faults;
 mod founding;
 mod frames;
 mod history_check;
@@ -83,7 +83,7 @@ use crate::{
     oracle::{Oracle, Violation},
     outcome::{Counter, Outcome},
     scenario::{Action, Condition, Order, Scenario},
-    simulation::{AnyService, Subject},
+    subject::{AnyService, Subject},
 };
 use availability::Availability;
 use backups::BackupCopy;

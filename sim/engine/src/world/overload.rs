@@ -16,13 +16,12 @@
 use super::{
     Phase, World,
     client::{Origin, Record},
-    faults::Writes,
     resources::{bytes_in, message_bytes, tightest, time_for},
 };
 use crate::{
     oracle::Oracle,
     outcome::Counter,
-    scenario::{Action, Links, Operation, Order, Scenario, Target, Verb},
+    scenario::{Action, Links, Operation, Order, Scenario, Target, Verb, faults::Writes},
 };
 use iosdb_core::{
     batch::{Batch, Command},

@@ -151,7 +151,7 @@ fn bit(event: EventKind) -> u128 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{scenario::MessageKind, world::faults::Heal};
+    use crate::scenario::{MessageKind, faults::Heal};
     use iosdb_core::time::Span;
 
     fn trigger(who: Who, event: EventKind, nth: u32, before: bool) -> Line {

@@ -7,7 +7,7 @@ use super::{
     item::{Item, Life},
     lying_disk::DiskVersion,
 };
-use crate::simulation::AnyService;
+use crate::subject::AnyService;
 use iosdb_core::{
     Node,
     ids::{Incarnation, NodeId, View},

@@ -8,7 +8,7 @@
 //! to a state, because the writes that follow would be missing in it.
 
 use super::{World, disk::Fate};
-use crate::{choice::Stream, coverage::Mark, ghost::Outcome, oracle::Oracle, scenario::Action, simulation::AnyService};
+use crate::{choice::Stream, coverage::Mark, ghost::Outcome, oracle::Oracle, scenario::Action, subject::AnyService};
 use iosdb_core::{
     ids::{NodeId, NodeSet},
     journal::seal,

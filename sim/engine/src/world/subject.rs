@@ -3,7 +3,7 @@
 use super::{World, client::Origin};
 use crate::{
     oracle::Oracle,
-    simulation::{Call, Random, Request, Subject},
+    subject::{Call, Random, Request, Subject},
 };
 use bytes::Bytes;
 use iosdb_checker::history::{self, Answer, Data, Verb};

@@ -19,10 +19,10 @@
 //!
 //! Events are only constructed when a run is traced, and tracing never influences a run.
 
-use super::{disk::Aftermath, faults::Slow, item::Life, network::BlockId};
+use super::{disk::Aftermath, item::Life, network::BlockId};
 use crate::{
     oracle::Violation,
-    scenario::{Action, End, event::Subject},
+    scenario::{Action, End, event::Subject, faults::Slow},
 };
 use iosdb_checker::history::Outcome;
 use iosdb_core::{

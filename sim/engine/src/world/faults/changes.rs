@@ -1,14 +1,11 @@
 //! Changes of the configuration, asked for by an operator.
 
-use super::{Change, Fault, Occurrence, Reconfigure};
+use super::{Fault, Occurrence};
 use crate::{
     outcome::Counter,
     scenario::{
-        Action, Cluster, Scenario, Target,
-        argument::Argument,
-        check,
-        fields::Value,
-        parse::{Words, unknown},
+        Target,
+        faults::{Change, Reconfigure, Settings},
     },
     world::{World, item::Item},
 };
@@ -16,127 +13,12 @@ use iosdb_core::{
     configuration::{self, Configuration},
     ids::{Epoch, NodeId},
     level,
-    membership::{Edit, Roster, Setting},
+    membership::{Edit, Roster},
     message::ClientRequest,
-    time::Span,
 };
-use std::fmt;
 
 /// The tag of all requests to change the configuration.
 const CHANGE: u64 = 9;
-
-/// `KEY=VALUE ...`: the settings that a change sets, and the level that it has at least. The others stay as they are.
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Settings {
-    pub values: Vec<Setting>,
-    pub level: Option<u32>,
-}
-
-impl Settings {
-    /// The keys, spelled like those of the directive `cluster`.
-    const KEYS: [&'static str; 8] =
-        ["quorum", "window", "lease", "session_ttl", "history_bytes", "index_exclusivity", "implicit_commit", "level"];
-
-    /// The configuration of a cluster that was founded with other settings.
-    fn applied_to(&self, cluster: &Cluster) -> Result<Configuration, String> {
-        let mut draft = cluster.configuration()?.draft().clone();
-        self.values.iter().for_each(|setting| setting.apply(&mut draft));
-        Configuration::new(draft).map_err(|error| error.to_string())
-    }
-}
-
-impl Argument for Settings {
-    fn read(rest: &mut Words<'_>) -> Result<Self, String> {
-        let mut settings = Self::default();
-        while let Some((key, value)) = rest.pair() {
-            settings.values.push(match key {
-                "quorum" => Setting::Quorum(Value::read(value)?),
-                "window" => Setting::Window(Value::read(value)?),
-                "lease" => Setting::Lease(Value::read(value)?),
-                "session_ttl" => Setting::SessionTtl(Value::read(value)?),
-                "history_bytes" => Setting::HistoryBytes(Value::read(value)?),
-                "index_exclusivity" => Setting::IndexExclusivity(Value::read(value)?),
-                "implicit_commit" => Setting::ImplicitCommit(Value::read(value)?),
-                "level" => {
-                    settings.level = Some(Value::read(value)?);
-                    continue;
-                }
-                other => return Err(unknown("key", other, Self::KEYS)),
-            });
-        }
-        Ok(settings)
-    }
-
-    fn write(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let pairs = self.values.iter().map(|setting| match setting {
-            Setting::Quorum(quorum) => ("quorum", Value::write(quorum)),
-            Setting::Window(window) => ("window", Value::write(window)),
-            Setting::Lease(lease) => ("lease", Value::write(lease)),
-            Setting::SessionTtl(ttl) => ("session_ttl", Value::write(ttl)),
-            Setting::HistoryBytes(bytes) => ("history_bytes", Value::write(bytes)),
-            Setting::IndexExclusivity(on) => ("index_exclusivity", Value::write(on)),
-            Setting::ImplicitCommit(on) => ("implicit_commit", Value::write(on)),
-        });
-        let level = self.level.as_ref().map(|level| ("level", Value::write(level)));
-        pairs.chain(level).try_for_each(|(key, value)| write!(f, " {key}={value}"))
-    }
-
-    fn check(&self, scenario: &Scenario, _: bool) -> Result<(), String> {
-        check::require(self.level.is_none_or(|level| (level::DISKS..=level::NEWEST).contains(&level)), || {
-            format!("a change raises the level to {} at least and {} at most", level::DISKS, level::NEWEST)
-        })?;
-        let configuration = self.applied_to(&scenario.cluster)?;
-        scenario.cluster.options.check_for(&configuration).map_err(|error| error.to_string())
-    }
-}
-
-/// `until=EPOCH every=TIME`: the epoch that an operator wants to reach, and the time between two requests.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Retry {
-    pub until: Epoch,
-    pub every: Span,
-}
-
-impl Retry {
-    /// The shortest interval. It limits the number of requests in a run.
-    pub const EVERY_MIN: Span = Span::millis(1);
-}
-
-impl Argument for Retry {
-    fn read(rest: &mut Words<'_>) -> Result<Self, String> {
-        match (rest.pair(), rest.pair()) {
-            (Some(("until", epoch)), Some(("every", time))) => {
-                Ok(Self { until: Epoch(Value::read(epoch)?), every: Value::read(time)? })
-            }
-            _ => Err("expected until=EPOCH every=TIME, in this order and before the settings".into()),
-        }
-    }
-
-    fn write(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, " until={} every={}", self.until.0, self.every)
-    }
-
-    fn check(&self, _: &Scenario, _: bool) -> Result<(), String> {
-        let Self { until, every } = *self;
-        check::require(until > Epoch::ZERO, || "a cluster begins in epoch 0, so until must be at least 1".into())?;
-        check::require(every >= Self::EVERY_MIN, || format!("every={every} is shorter than {}", Self::EVERY_MIN))?;
-        check::time(every)
-    }
-}
-
-impl Scenario {
-    /// The configuration that the cluster is founded with, and one for each change in the plan.
-    pub fn configurations(&self) -> Result<Vec<Configuration>, String> {
-        let changes = self.plan.iter().filter_map(|line| match &line.action {
-            Action::Change(Change { settings, .. }) | Action::Reconfigure(Reconfigure { settings, .. }) => {
-                Some(settings.applied_to(&self.cluster))
-            }
-            Action::Replace(_) | Action::Members(_) => Some(self.cluster.configuration()),
-            _ => None,
-        });
-        [self.cluster.configuration()].into_iter().chain(changes).collect()
-    }
-}
 
 impl Fault for Change {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {

@@ -1,26 +1,16 @@
 //! Faults of clients.
 
-use super::{CrashClient, Disconnect, Fault, Occurrence, PauseClient};
+use super::{Fault, Occurrence};
 use crate::{
-    generator::Random,
     outcome::Counter,
-    scenario::{ClientId, End},
+    scenario::{
+        ClientId, End,
+        faults::{CrashClient, Disconnect, PauseClient},
+    },
     world::{World, trace_event::TraceEvent},
 };
 
 impl Fault for PauseClient {
-    /// Any of the three faults of clients.
-    fn generate(random: &mut Random<'_>) {
-        random.some(random.kinds.clients, 4, |draw, cluster, back| {
-            let client = ClientId(draw.range(0, u64::from(cluster.clients) - 1) as u8);
-            match draw.range(0, 2) {
-                0 => PauseClient { client, lasting: Some(back).into() }.into(),
-                1 => Disconnect { client }.into(),
-                _ => CrashClient { client }.into(),
-            }
-        });
-    }
-
     fn begin(&self, world: &mut World, _: Occurrence) -> bool {
         let ClientId(client) = self.client;
         world.outcome.counters.count(Counter::ClientPauses);

@@ -1,18 +1,10 @@
 //! Faults of disks, and of slow disks and links. `lying_disk.rs` and `bit_rot.rs` have the effects that are more than a
 //! few lines.
 
-use super::{
-    CopyDisk, Damage, FailDisk, Fault, FillDisk, Lie, Occurrence, RestoreDisk, Rot, RotPart, SlowDown, WipeDisk,
-};
+use super::{Fault, Occurrence};
 use crate::{
-    generator::Random,
     outcome::Counter,
-    scenario::{
-        Scenario,
-        argument::{Argument, Keyword},
-        check,
-        parse::Words,
-    },
+    scenario::faults::{CopyDisk, FailDisk, FillDisk, Lie, RestoreDisk, Rot, Slow, SlowDown, WipeDisk},
     world::{
         World,
         event_queue::Class,
@@ -21,30 +13,9 @@ use crate::{
     },
 };
 use iosdb_core::{ids::NodeId, time::Span};
-use std::{fmt, mem};
-
-/// The component that is slow.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Slow {
-    Disk,
-    Links,
-}
-
-impl Keyword for Slow {
-    const WHAT: &'static str = "part of a node";
-    const WORDS: &'static [(&'static str, Self)] = &[("disk", Slow::Disk), ("links", Slow::Links)];
-}
+use std::mem;
 
 impl Fault for SlowDown {
-    fn generate(random: &mut Random<'_>) {
-        random.some(random.kinds.slow, 3, |draw, cluster, back| {
-            let node = draw.node(cluster.nodes);
-            let what = if draw.coin() { Slow::Disk } else { Slow::Links };
-            let by = Span(draw.log_time(Span::millis(1).0, Span::millis(200).0));
-            SlowDown { node, what, by, lasting: Some(back).into() }.into()
-        });
-    }
-
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
         world.outcome.counters.count(match self.what {
             Slow::Disk => Counter::DiskSlow,
@@ -73,13 +44,6 @@ impl World {
 }
 
 impl Fault for FailDisk {
-    fn generate(random: &mut Random<'_>) {
-        // Three failed reads of one block would damage a snapshot, outside the fault budget.
-        random.some(random.kinds.disk_errors, 2, |draw, cluster, back| {
-            FailDisk { node: draw.node(cluster.nodes), back: Some(back) }.into()
-        });
-    }
-
     /// Counted and described when the operation fails.
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
         world.processes[usize::from(occurrence.node().0)].impairment.failing = Some(self.back);
@@ -87,28 +51,7 @@ impl Fault for FailDisk {
     }
 }
 
-/// Whether the word `blocked` is present.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Blocked(pub bool);
-
-impl Argument for Blocked {
-    fn read(rest: &mut Words<'_>) -> Result<Self, String> {
-        Ok(Self(rest.take("blocked")))
-    }
-
-    fn write(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.0 { " blocked" } else { "" })
-    }
-}
-
 impl Fault for FillDisk {
-    fn generate(random: &mut Random<'_>) {
-        random.some(random.kinds.full_disks, 3, |draw, cluster, back| {
-            let node = draw.node(cluster.nodes);
-            FillDisk { node, blocked: Blocked(draw.coin()), lasting: Some(back).into() }.into()
-        });
-    }
-
     /// Counted when the member finds that there is no space.
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
         let node = occurrence.node();
@@ -156,13 +99,6 @@ impl World {
 }
 
 impl Fault for WipeDisk {
-    fn check(&self, scenario: &Scenario) -> Result<(), String> {
-        let node = self.node;
-        check::require(!scenario.core().contains(&node), || {
-            format!("{node} cannot recover from that, so it must not belong to the core (liveness core=...)")
-        })
-    }
-
     /// Rule 4 of the fault budget must allow it.
     fn begin(&self, world: &mut World, _: Occurrence) -> bool {
         let node = self.node;
@@ -186,17 +122,6 @@ impl Fault for WipeDisk {
 }
 
 impl Fault for Rot {
-    fn check(&self, _: &Scenario) -> Result<(), String> {
-        let Self { part, index, damage, .. } = self;
-        check::require(*part != RotPart::Identity || index.is_none(), || "the identity has no index".into())?;
-        check::require(*part != RotPart::Snapshot || index.is_none(), || "there is one snapshot at most".into())?;
-        let segment = *part == RotPart::Segment;
-        check::require(!segment || index.is_none(), || "a segment holds many indexes".into())?;
-        check::require(!segment || !matches!(damage, Damage::Bit | Damage::Misdirected), || {
-            "all of a segment rots: whole, zero or unreadable".into()
-        })
-    }
-
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
         world.rot(occurrence.node(), self.part, self.index.map(|index| index.0), self.damage)
     }

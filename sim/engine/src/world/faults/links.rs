@@ -1,61 +1,14 @@
 //! Faults of links: partitions of all shapes, clogs, and changes of message priorities.
 
-use super::{Clog, Cut, Fault, Heal, Isolate, Occurrence, Partition, Rerank};
+use super::{Fault, Occurrence};
 use crate::{
-    generator::{
-        Random,
-        links::{clog, partition},
-    },
     outcome::Counter,
-    scenario::{End, Order, Scenario, argument::Argument, check, parse::Words},
+    scenario::{
+        End,
+        faults::{Clog, Cut, Heal, Isolate, Partition, Rerank, Sides},
+    },
     world::{World, network::BlockId, trace_event::TraceEvent},
 };
-use std::fmt;
-
-/// `a b | c d [oneway]`.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Sides {
-    /// At least two disjoint groups.
-    pub groups: Vec<Vec<End>>,
-    /// Whether only messages from an earlier group to a later one are lost.
-    pub oneway: bool,
-}
-
-impl Argument for Sides {
-    fn read(rest: &mut Words<'_>) -> Result<Self, String> {
-        let (mut groups, mut oneway) = (vec![Vec::new()], false);
-        while let Some(word) = rest.peek().filter(|word| !word.contains('=')) {
-            rest.take(word);
-            match word {
-                "|" => groups.push(Vec::new()),
-                "oneway" => oneway = true,
-                name => groups.last_mut().expect("there is always a group").push(End::parse(name)?),
-            }
-        }
-        Ok(Self { groups, oneway })
-    }
-
-    fn write(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (place, group) in self.groups.iter().enumerate() {
-            f.write_str(if place == 0 { "" } else { " |" })?;
-            group.iter().try_for_each(|end| write!(f, " {end}"))?;
-        }
-        f.write_str(if self.oneway { " oneway" } else { "" })
-    }
-
-    fn check(&self, scenario: &Scenario, _: bool) -> Result<(), String> {
-        let Self { groups, .. } = self;
-        check::require(groups.len() >= 2 && groups.iter().all(|group| !group.is_empty()), || {
-            "a partition names at least two groups, as in n0 n1 | n2".into()
-        })?;
-        let mut ends: Vec<End> = groups.concat();
-        ends.sort_unstable();
-        if let Some(twice) = ends.windows(2).find(|pair| pair[0] == pair[1]) {
-            return Err(format!("{} is in two groups", twice[0]));
-        }
-        ends.iter().try_for_each(|end| check::existing(scenario, *end))
-    }
-}
 
 impl World {
     /// Begins to block links, given as pairs of sender and receiver, for the first time or again.
@@ -102,11 +55,6 @@ impl World {
 }
 
 impl Fault for Partition {
-    fn generate(random: &mut Random<'_>) {
-        let wanted = random.kinds.partitions && random.scenario.cluster.nodes > 1;
-        random.some(wanted, 4, |draw, cluster, back| partition(draw, cluster.nodes, back));
-    }
-
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
         let Sides { groups, oneway } = &self.sides;
         let mut links = Vec::new();
@@ -151,11 +99,6 @@ impl Fault for Cut {
 }
 
 impl Fault for Clog {
-    fn generate(random: &mut Random<'_>) {
-        let wanted = random.kinds.clogs && random.scenario.cluster.nodes > 1;
-        random.some(wanted, 4, clog);
-    }
-
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
         world.block(occurrence, Counter::LinksClogged, world.numbered(&self.links))
     }
@@ -177,12 +120,6 @@ impl Fault for Heal {
 }
 
 impl Fault for Rerank {
-    fn check(&self, scenario: &Scenario) -> Result<(), String> {
-        check::require(matches!(scenario.order, Order::Priorities { .. }), || {
-            "there are no priorities to change: this needs a line such as \"order priorities links step=20ms\"".into()
-        })
-    }
-
     fn begin(&self, world: &mut World, _: Occurrence) -> bool {
         world.network.rank();
         world.outcome.counters.count(Counter::PrioritiesChanged);

@@ -1,55 +1,18 @@
 //! Load above the capacity, and faults that take capacity away.
 
-use super::{Fault, Load, Narrow, Occurrence, Slow};
+use super::{Fault, Occurrence};
 use crate::{
     outcome::Counter,
     scenario::{
-        Operation, Scenario, Verb,
-        argument::Argument,
-        check,
-        fields::{Record, Value},
-        parse::{Words, record},
+        Operation, Verb,
+        faults::{Load, Narrow, Slow, Writes},
     },
     world::{World, client::Origin, item::Item, trace_event::FaultText},
 };
 use iosdb_core::{ids::NodeId, time::Span};
-use std::fmt;
 
 /// The number of keys that a load writes.
 const KEYS: u32 = 4;
-
-/// `writes=N value=BYTES over=TIME`: writes at even intervals, or all at once.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Writes {
-    pub writes: u32,
-    pub value: u32,
-    pub over: Span,
-}
-
-impl Default for Writes {
-    fn default() -> Self {
-        Self { writes: 1, value: 8192, over: Span::ZERO }
-    }
-}
-
-impl Argument for Writes {
-    fn read(rest: &mut Words<'_>) -> Result<Self, String> {
-        let mut writes = Self::default();
-        record(&mut writes, rest).map(|()| writes)
-    }
-
-    fn write(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.settings().iter().try_for_each(|setting| write!(f, " {setting}"))
-    }
-
-    fn check(&self, scenario: &Scenario, _: bool) -> Result<(), String> {
-        let (Self { writes, value, over }, most) = (*self, check::KEYS_MAX);
-        check::require(scenario.cluster.clients > 0, || "a load needs at least one client".into())?;
-        check::require((1..=most).contains(&writes), || format!("writes={writes} is not within 1 to {most}"))?;
-        check::require(value <= most, || format!("value={value} is above {most}"))?;
-        check::time(over)
-    }
-}
 
 impl Fault for Load {
     /// Each occurrence is one write.
@@ -73,25 +36,6 @@ impl Fault for Load {
         let put = Verb::Put(format!("big{}", nth % KEYS).into_bytes(), value);
         world.submit_operation(client, Operation::by_leader(vec![put]), Origin::Load);
         true
-    }
-}
-
-/// Bytes per second.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Rate(pub u64);
-
-impl Argument for Rate {
-    fn read(rest: &mut Words<'_>) -> Result<Self, String> {
-        Value::read(rest.next("a number of bytes per second")?).map(Rate)
-    }
-
-    fn write(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, " {}", self.0)
-    }
-
-    fn check(&self, _: &Scenario, _: bool) -> Result<(), String> {
-        check::require(self.0 > 0, || "a rate must be above zero".into())?;
-        check::rate(self.0)
     }
 }
 

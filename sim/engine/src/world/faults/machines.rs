@@ -1,50 +1,19 @@
 //! Faults that stop, start and pause members.
 
-use super::{Crash, CrashAll, Fault, Occurrence, Pause, Restart, Resume, Stop, Transfer, operators::TRANSFER};
+use super::{Fault, Occurrence, operators::TRANSFER};
 use crate::{
-    generator::{Draw, Random},
     outcome::Counter,
-    scenario::{Action, Cluster, End, Target, argument::Keyword},
+    scenario::{
+        End,
+        faults::{Crash, CrashAll, Pause, Restart, Resume, Stop, Transfer},
+    },
     world::{World, trace_event::TraceEvent},
 };
-use iosdb_core::{ids::NodeId, interface::Input, message::ClientRequest, time::Span};
-
-/// True if the whole machine loses power, which puts unsynced writes in doubt. False if only the process dies; the page
-/// cache then survives.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Power(pub bool);
-
-impl Keyword for Power {
-    const WHAT: &'static str = "kind of crash";
-    const WORDS: &'static [(&'static str, Self)] = &[("process", Power(false)), ("power", Power(true))];
-}
+use iosdb_core::{ids::NodeId, interface::Input, message::ClientRequest};
 
 impl Fault for Crash {
-    fn generate(random: &mut Random<'_>) {
-        for (wanted, power) in [(random.kinds.processes, false), (random.kinds.power, true)] {
-            random.some(wanted, 4, |draw, cluster, back| crash(draw, cluster, Power(power), back));
-        }
-    }
-
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
         world.crash(occurrence.node(), self.power.0, self.back)
-    }
-}
-
-/// A crash, or another way to stop a leader or a member. One time in eight the node stays down until the liveness
-/// phase, or for ever if it is outside the core.
-fn crash(draw: &mut Draw, cluster: &Cluster, power: Power, back: Span) -> Action {
-    let nodes = cluster.nodes;
-    let back = if draw.one_in(8) { None } else { Some(back) };
-    if draw.one_in(6) {
-        CrashAll { power, back: back.or(Some(Span::millis(50))) }.into()
-    } else if draw.one_in(4) {
-        Stop { node: if draw.coin() { Target::Leader } else { draw.node(nodes) }, back }.into()
-    } else if draw.one_in(6) {
-        let to = draw.coin().then(|| NodeId(draw.range(0, u64::from(nodes) - 1) as u8));
-        Transfer { node: Target::Leader, to }.into()
-    } else {
-        Crash { node: draw.node(nodes), power, back }.into()
     }
 }
 
@@ -89,12 +58,6 @@ impl Fault for Restart {
 }
 
 impl Fault for Pause {
-    fn generate(random: &mut Random<'_>) {
-        random.some(random.kinds.pauses, 4, |draw, cluster, back| {
-            Pause { node: draw.node(cluster.nodes), lasting: Some(back).into() }.into()
-        });
-    }
-
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
         let process = &mut world.processes[usize::from(occurrence.node().0)];
         if !process.runs() || process.paused {

@@ -1,16 +1,14 @@
 //! Changes of the members: disks join, an operator gives them votes and takes those of others, and removed members
 //! leave.
 
-use super::{Fault, Members, Occurrence, Replace, operators::TRANSFER};
+use super::{Fault, Occurrence, operators::TRANSFER};
 use crate::{
     choice::Stream,
     coverage::{Mark, sometimes},
     outcome::Counter,
     scenario::{
-        Scenario, Target,
-        argument::Argument,
-        check,
-        parse::{Words, node},
+        Target,
+        faults::{Members, Replace},
     },
     world::{World, item::Item, lying_disk::DiskVersion, trace_event::FaultText},
 };
@@ -22,38 +20,11 @@ use iosdb_core::{
     quorum::QuorumSpec,
     time::Span,
 };
-use std::fmt;
 
 /// How long a machine with an empty disk takes to start.
 const JOINS_AFTER: Span = Span::millis(10);
 
-/// `n0 n2 ...`: at least one machine.
-impl Argument for NodeSet {
-    fn read(rest: &mut Words<'_>) -> Result<Self, String> {
-        let mut nodes = NodeSet::only(NodeId::read(rest)?);
-        while rest.peek().is_some_and(|word| node(word).is_ok()) {
-            nodes.insert(NodeId::read(rest)?);
-        }
-        Ok(nodes)
-    }
-
-    fn write(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.iter().try_for_each(|node| node.write(f))
-    }
-
-    fn check(&self, scenario: &Scenario, _: bool) -> Result<(), String> {
-        self.iter().try_for_each(|node| check::member(scenario, node))
-    }
-}
-
 impl Fault for Replace {
-    fn check(&self, scenario: &Scenario) -> Result<(), String> {
-        let node = self.node;
-        check::require(!scenario.core().contains(&node), || {
-            format!("{node} may wait for its vote for ever, so it must not belong to the core (liveness core=...)")
-        })
-    }
-
     /// Rule 4 of the fault budget must allow it.
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
         if occurrence.nth == 0 || !world.has_joined(self.node) {

@@ -1,11 +1,11 @@
 //! Requests that no simulated client sends: those of operators, and those that a member must refuse.
 
-use super::{Fault, Inspect, Occurrence};
+use super::{Fault, Occurrence};
 use crate::{
     coverage::Mark,
-    generator::Random,
     oracle::Oracle,
     outcome::Counter,
+    scenario::faults::Inspect,
     world::{World, client::Record, client_driver::OPERATOR},
 };
 use bytes::Bytes;
@@ -24,11 +24,6 @@ pub(super) const TRANSFER: u64 = 0;
 const LONG_KEY: [u8; 8 << 10] = [b'k'; 8 << 10];
 
 impl Fault for Inspect {
-    fn generate(random: &mut Random<'_>) {
-        let wanted = random.draw.one_in(4);
-        random.some(wanted, 3, |draw, cluster, _| Inspect { node: draw.node(cluster.nodes) }.into());
-    }
-
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
         let process = &world.processes[usize::from(occurrence.node().0)];
         if !process.runs() || process.paused {

@@ -1,16 +1,16 @@
 //! Everything that a campaign must meet: what was never met was never tested, however many seeds pass.
 //!
 //! There are situations, marked by `sometimes!` where they are detected; the variants of messages and options
-//! ([`crate::kinds`]); and the limits of settings ([`crate::generator::limits`]). A campaign counts the runs that met
+//! ([`kinds`]); and the limits of settings ([`limits`]). A campaign counts the runs that met
 //! each, and `sim covers` fails if one, or a counter, was met in none.
 //!
 //! Situations that a few thousand seeds reach only with luck are not listed, because a CI gate must not depend on luck.
 
-use crate::{
-    generator::limits,
-    kinds::{self, Kind},
-    scenario::Scenario,
-};
+mod kinds;
+pub(crate) mod limits;
+
+use crate::scenario::Scenario;
+use kinds::Kind;
 
 macro_rules! marks {
     ($($(#[doc = $doc:literal])* $name:ident = $text:literal,)*) => {

@@ -1,0 +1,173 @@
+//! The faults that are drawn one by one, independently of each other.
+
+use super::{
+    draw::Draw,
+    faults::Random,
+    links::{clog, partition},
+};
+use crate::scenario::{
+    Action, ClientId, Cluster, Flap, Lasting, Target,
+    faults::{
+        Blocked, Crash, CrashAll, CrashClient, Disconnect, FailDisk, FillDisk, Inspect, Jump, Miscount, Outbid, Pause,
+        PauseClient, Power, Ppm, Round, Shift, Skew, Slow, SlowDown, Stop, Transfer,
+    },
+};
+use iosdb_core::{
+    ids::NodeId,
+    time::{Span, Time},
+};
+
+/// Adds random faults of every kind. A new kind at the end leaves the other faults of a seed as they are.
+pub(super) fn single_faults(random: &mut Random<'_>) {
+    crashes(random);
+    pauses(random);
+    partitions(random);
+    clogs(random);
+    slowdowns(random);
+    disk_errors(random);
+    full_disks(random);
+    skews(random);
+    client_faults(random);
+    clock_jumps(random);
+    inspections(random);
+    wrong_hashes(random);
+    high_views(random);
+}
+
+fn crashes(random: &mut Random<'_>) {
+    for (wanted, power) in [(random.kinds.processes, false), (random.kinds.power, true)] {
+        random.some(wanted, 4, |draw, cluster, back| crash(draw, cluster, Power(power), back));
+    }
+}
+
+/// A crash, or another way to stop a leader or a member. One time in eight the node stays down until the liveness
+/// phase, or for ever if it is outside the core.
+fn crash(draw: &mut Draw, cluster: &Cluster, power: Power, back: Span) -> Action {
+    let nodes = cluster.nodes;
+    let back = if draw.one_in(8) { None } else { Some(back) };
+    if draw.one_in(6) {
+        CrashAll { power, back: back.or(Some(Span::millis(50))) }.into()
+    } else if draw.one_in(4) {
+        Stop { node: if draw.coin() { Target::Leader } else { draw.node(nodes) }, back }.into()
+    } else if draw.one_in(6) {
+        let to = draw.coin().then(|| NodeId(draw.range(0, u64::from(nodes) - 1) as u8));
+        Transfer { node: Target::Leader, to }.into()
+    } else {
+        Crash { node: draw.node(nodes), power, back }.into()
+    }
+}
+
+fn pauses(random: &mut Random<'_>) {
+    random.some(random.kinds.pauses, 4, |draw, cluster, back| {
+        Pause { node: draw.node(cluster.nodes), lasting: Some(back).into() }.into()
+    });
+}
+
+fn partitions(random: &mut Random<'_>) {
+    let wanted = random.kinds.partitions && random.scenario.cluster.nodes > 1;
+    random.some(wanted, 4, |draw, cluster, back| partition(draw, cluster.nodes, back));
+}
+
+fn clogs(random: &mut Random<'_>) {
+    let wanted = random.kinds.clogs && random.scenario.cluster.nodes > 1;
+    random.some(wanted, 4, clog);
+}
+
+fn slowdowns(random: &mut Random<'_>) {
+    random.some(random.kinds.slow, 3, |draw, cluster, back| {
+        let node = draw.node(cluster.nodes);
+        let what = if draw.coin() { Slow::Disk } else { Slow::Links };
+        let by = Span(draw.log_time(Span::millis(1).0, Span::millis(200).0));
+        SlowDown { node, what, by, lasting: Some(back).into() }.into()
+    });
+}
+
+fn disk_errors(random: &mut Random<'_>) {
+    // Three failed reads of one block would damage a snapshot, outside the fault budget.
+    random.some(random.kinds.disk_errors, 2, |draw, cluster, back| {
+        FailDisk { node: draw.node(cluster.nodes), back: Some(back) }.into()
+    });
+}
+
+fn full_disks(random: &mut Random<'_>) {
+    random.some(random.kinds.full_disks, 3, |draw, cluster, back| {
+        let node = draw.node(cluster.nodes);
+        FillDisk { node, blocked: Blocked(draw.coin()), lasting: Some(back).into() }.into()
+    });
+}
+
+fn skews(random: &mut Random<'_>) {
+    random.some(random.kinds.clocks, 2, |draw, cluster, _| {
+        let node = Target::Node(NodeId(draw.range(0, u64::from(cluster.nodes) - 1) as u8));
+        Skew { node, ppm: Ppm(draw.range(0, 1000) as i32 - 500) }.into()
+    });
+}
+
+/// Any of the three faults of clients.
+fn client_faults(random: &mut Random<'_>) {
+    random.some(random.kinds.clients, 4, |draw, cluster, back| {
+        let client = ClientId(draw.range(0, u64::from(cluster.clients) - 1) as u8);
+        match draw.range(0, 2) {
+            0 => PauseClient { client, lasting: Some(back).into() }.into(),
+            1 => Disconnect { client }.into(),
+            _ => CrashClient { client }.into(),
+        }
+    });
+}
+
+/// Jumps forward, jumps backward (time stands still), recurring jumps, and pauses after which the clock has
+/// advanced much further than the pause took.
+fn clock_jumps(random: &mut Random<'_>) {
+    if !random.kinds.clock_jumps {
+        return;
+    }
+    let (run, nodes) = (random.scenario.run.0, random.scenario.cluster.nodes);
+    for _ in 0..random.draw.range(1, 3) {
+        let draw = &mut *random.draw;
+        let at = Time(draw.time(0, run * 9 / 10));
+        let node = Target::Node(NodeId(draw.range(0, u64::from(nodes) - 1) as u8));
+        let ahead = Shift { backward: false, by: Span(draw.log_time(Span::millis(1).0, Span::secs(20).0)) };
+        let behind = Span(draw.log_time(Span::millis(1).0, run / 2));
+        let hold = Span(draw.log_time(Span::millis(1).0, Span::millis(200).0));
+        let back = |by, lasting| Jump { node, by: Shift { backward: true, by }, lasting };
+        let jump = match draw.range(0, 5) {
+            0..=1 => Jump { node, by: ahead, lasting: Lasting::default() },
+            2..=3 => back(behind, draw.coin().then_some(hold).into()),
+            4 => {
+                let times = draw.log(2, 16) as u32;
+                let flap = Flap { times, gap: Span(draw.log_time(Span::millis(1).0, hold.0)) };
+                let lasting = Lasting { time: Some(hold), flap: Some(flap) };
+                Jump { node, by: Shift { backward: draw.coin(), by: behind }, lasting }
+            }
+            _ => {
+                random.add(at, Pause { node, lasting: Some(hold).into() });
+                Jump { node, by: ahead, lasting: Lasting::default() }
+            }
+        };
+        random.add(at, jump);
+    }
+}
+
+fn inspections(random: &mut Random<'_>) {
+    let wanted = random.draw.one_in(4);
+    random.some(wanted, 3, |draw, cluster, _| Inspect { node: draw.node(cluster.nodes) }.into());
+}
+
+/// Until the member heals, because members only compare their states at every 64th index.
+fn wrong_hashes(random: &mut Random<'_>) {
+    if random.draw.one_in(6) {
+        let at = Time(random.draw.time(0, random.scenario.run.0 / 2));
+        let node = random.draw.node(random.scenario.cluster.nodes);
+        random.add(at, Miscount { node, lasting: Lasting::default() });
+    }
+}
+
+/// Just below a power of two, so that the next views are on both sides of it.
+fn high_views(random: &mut Random<'_>) {
+    if random.draw.one_in(8) {
+        let bits = *random.draw.pick(&[7, 8, 14, 16, 31, 32, 40]);
+        let at = Time(random.draw.time(0, random.scenario.run.0 / 2));
+        let round = Round((1 << bits) - random.draw.range(1, 3));
+        random.add(at, Outbid { round });
+    }
+}

@@ -1,0 +1,282 @@
+//! The argument types that only one kind of fault has.
+
+use crate::scenario::{
+    End, Scenario,
+    argument::{Argument, Keyword},
+    check,
+    fields::{Record, Value},
+    parse::{Words, node, record, span},
+};
+use iosdb_core::{
+    ids::{NodeId, NodeSet, View},
+    time::Span,
+};
+use std::fmt;
+
+/// True if the whole machine loses power, which puts unsynced writes in doubt. False if only the process dies; the page
+/// cache then survives.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Power(pub bool);
+
+impl Keyword for Power {
+    const WHAT: &'static str = "kind of crash";
+    const WORDS: &'static [(&'static str, Self)] = &[("process", Power(false)), ("power", Power(true))];
+}
+
+/// `a b | c d [oneway]`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Sides {
+    /// At least two disjoint groups.
+    pub groups: Vec<Vec<End>>,
+    /// Whether only messages from an earlier group to a later one are lost.
+    pub oneway: bool,
+}
+
+impl Argument for Sides {
+    fn read(rest: &mut Words<'_>) -> Result<Self, String> {
+        let (mut groups, mut oneway) = (vec![Vec::new()], false);
+        while let Some(word) = rest.peek().filter(|word| !word.contains('=')) {
+            rest.take(word);
+            match word {
+                "|" => groups.push(Vec::new()),
+                "oneway" => oneway = true,
+                name => groups.last_mut().expect("there is always a group").push(End::parse(name)?),
+            }
+        }
+        Ok(Self { groups, oneway })
+    }
+
+    fn write(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (place, group) in self.groups.iter().enumerate() {
+            f.write_str(if place == 0 { "" } else { " |" })?;
+            group.iter().try_for_each(|end| write!(f, " {end}"))?;
+        }
+        f.write_str(if self.oneway { " oneway" } else { "" })
+    }
+
+    fn check(&self, scenario: &Scenario, _: bool) -> Result<(), String> {
+        let Self { groups, .. } = self;
+        check::require(groups.len() >= 2 && groups.iter().all(|group| !group.is_empty()), || {
+            "a partition names at least two groups, as in n0 n1 | n2".into()
+        })?;
+        let mut ends: Vec<End> = groups.concat();
+        ends.sort_unstable();
+        if let Some(twice) = ends.windows(2).find(|pair| pair[0] == pair[1]) {
+            return Err(format!("{} is in two groups", twice[0]));
+        }
+        ends.iter().try_for_each(|end| check::existing(scenario, *end))
+    }
+}
+
+/// The component that is slow.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Slow {
+    Disk,
+    Links,
+}
+
+impl Keyword for Slow {
+    const WHAT: &'static str = "part of a node";
+    const WORDS: &'static [(&'static str, Self)] = &[("disk", Slow::Disk), ("links", Slow::Links)];
+}
+
+/// Whether the word `blocked` is present.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Blocked(pub bool);
+
+impl Argument for Blocked {
+    fn read(rest: &mut Words<'_>) -> Result<Self, String> {
+        Ok(Self(rest.take("blocked")))
+    }
+
+    fn write(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if self.0 { " blocked" } else { "" })
+    }
+}
+
+/// The part of a disk that rots.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RotPart {
+    /// Part of the newest snapshot.
+    Snapshot,
+    /// The body of a record.
+    Body,
+    /// The id slot of a record.
+    Slot,
+    /// One of the six identity slots.
+    Identity,
+    /// A whole log file that contains records. It is filled with noise or zeros, or becomes unreadable.
+    Segment,
+}
+
+impl Keyword for RotPart {
+    const WHAT: &'static str = "part of a journal";
+    const WORDS: &'static [(&'static str, Self)] = &[
+        ("body", RotPart::Body),
+        ("slot", RotPart::Slot),
+        ("identity", RotPart::Identity),
+        ("snapshot", RotPart::Snapshot),
+        ("segment", RotPart::Segment),
+    ];
+}
+
+/// The kind of damage.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Damage {
+    /// A single bit is flipped.
+    Bit,
+    /// The whole part is overwritten with random bytes.
+    Whole,
+    /// The whole part is overwritten with zeros, like a lost write.
+    Zero,
+    /// The whole part is overwritten with another part of the same kind, like a misdirected write.
+    Misdirected,
+    /// The bytes stay unchanged, but cannot be read until they are written again.
+    Unreadable,
+}
+
+impl Keyword for Damage {
+    const WHAT: &'static str = "kind of damage";
+    const WORDS: &'static [(&'static str, Self)] = &[
+        ("bit", Damage::Bit),
+        ("whole", Damage::Whole),
+        ("zero", Damage::Zero),
+        ("misdirected", Damage::Misdirected),
+        ("unreadable", Damage::Unreadable),
+    ];
+}
+
+/// The rate error of a clock in parts per million.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Ppm(pub i32);
+
+impl Argument for Ppm {
+    fn read(rest: &mut Words<'_>) -> Result<Self, String> {
+        let text = rest.next("a rate error in millionths")?;
+        text.parse().map(Ppm).map_err(|_| format!("\"{text}\" is not a whole number of millionths"))
+    }
+
+    fn write(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, " {}", self.0)
+    }
+
+    fn check(&self, _: &Scenario, _: bool) -> Result<(), String> {
+        check::skew(self.0)
+    }
+}
+
+/// `[-]TIME`: how far a clock jumps, and in which direction.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Shift {
+    pub backward: bool,
+    pub by: Span,
+}
+
+impl Argument for Shift {
+    fn read(rest: &mut Words<'_>) -> Result<Self, String> {
+        let text = rest.next("a length of time, such as 2s or -2s")?;
+        let (backward, by) = text.strip_prefix('-').map_or((false, text), |by| (true, by));
+        Ok(Self { backward, by: span(by)? })
+    }
+
+    fn write(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, " {}{}", if self.backward { "-" } else { "" }, self.by)
+    }
+
+    fn check(&self, _: &Scenario, _: bool) -> Result<(), String> {
+        check::time(self.by)
+    }
+}
+
+/// The round of a view.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Round(pub u64);
+
+/// Members ignore views with a higher round than [`View::ROUND_MAX`]. This leaves enough rounds for a run.
+const ROUND_MAX: u64 = View::ROUND_MAX - (1 << 20);
+
+impl Argument for Round {
+    fn read(rest: &mut Words<'_>) -> Result<Self, String> {
+        let text = rest.next("the round of a view")?;
+        text.parse().map(Round).map_err(|_| format!("\"{text}\" is not the round of a view"))
+    }
+
+    fn write(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, " {}", self.0)
+    }
+
+    fn check(&self, _: &Scenario, _: bool) -> Result<(), String> {
+        check::require(self.0 <= ROUND_MAX, || format!("round {} is above {ROUND_MAX}", self.0))
+    }
+}
+
+/// `writes=N value=BYTES over=TIME`: writes at even intervals, or all at once.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Writes {
+    pub writes: u32,
+    pub value: u32,
+    pub over: Span,
+}
+
+impl Default for Writes {
+    fn default() -> Self {
+        Self { writes: 1, value: 8192, over: Span::ZERO }
+    }
+}
+
+impl Argument for Writes {
+    fn read(rest: &mut Words<'_>) -> Result<Self, String> {
+        let mut writes = Self::default();
+        record(&mut writes, rest).map(|()| writes)
+    }
+
+    fn write(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.settings().iter().try_for_each(|setting| write!(f, " {setting}"))
+    }
+
+    fn check(&self, scenario: &Scenario, _: bool) -> Result<(), String> {
+        let (Self { writes, value, over }, most) = (*self, check::KEYS_MAX);
+        check::require(scenario.cluster.clients > 0, || "a load needs at least one client".into())?;
+        check::require((1..=most).contains(&writes), || format!("writes={writes} is not within 1 to {most}"))?;
+        check::require(value <= most, || format!("value={value} is above {most}"))?;
+        check::time(over)
+    }
+}
+
+/// Bytes per second.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Rate(pub u64);
+
+impl Argument for Rate {
+    fn read(rest: &mut Words<'_>) -> Result<Self, String> {
+        Value::read(rest.next("a number of bytes per second")?).map(Rate)
+    }
+
+    fn write(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, " {}", self.0)
+    }
+
+    fn check(&self, _: &Scenario, _: bool) -> Result<(), String> {
+        check::require(self.0 > 0, || "a rate must be above zero".into())?;
+        check::rate(self.0)
+    }
+}
+
+/// `n0 n2 ...`: at least one machine.
+impl Argument for NodeSet {
+    fn read(rest: &mut Words<'_>) -> Result<Self, String> {
+        let mut nodes = NodeSet::only(NodeId::read(rest)?);
+        while rest.peek().is_some_and(|word| node(word).is_ok()) {
+            nodes.insert(NodeId::read(rest)?);
+        }
+        Ok(nodes)
+    }
+
+    fn write(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.iter().try_for_each(|node| node.write(f))
+    }
+
+    fn check(&self, scenario: &Scenario, _: bool) -> Result<(), String> {
+        self.iter().try_for_each(|node| check::member(scenario, node))
+    }
+}

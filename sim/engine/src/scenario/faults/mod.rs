@@ -1,0 +1,229 @@
+//! The table of faults: their syntax in a scenario.
+//!
+//! A row has the name of a fault, then its arguments, which parse, print and check themselves ([`Argument`]). A new row
+//! does not compile without its effect in `world/faults/`. `generator/single_faults.rs` puts it into random scenarios.
+
+mod arguments;
+mod changes;
+mod rules;
+
+pub use arguments::{Blocked, Damage, Power, Ppm, Rate, RotPart, Round, Shift, Sides, Slow, Writes};
+pub use changes::{Retry, Settings};
+
+use super::{
+    ClientId, End, Lasting, Operation, Scenario, Target,
+    argument::Argument,
+    check, line,
+    parse::{Words, unknown},
+};
+use iosdb_core::{
+    ids::{Index, NodeId, NodeSet},
+    time::Span,
+};
+use std::fmt;
+
+macro_rules! faults {
+    ($($(#[doc = $doc:literal])+ $name:literal $fault:ident { $($field:ident: $argument:ty),* })*) => {
+        $(
+            $(#[doc = $doc])+
+            #[derive(Clone, PartialEq, Eq, Debug)]
+            pub struct $fault { $(pub $field: $argument,)* }
+
+            impl From<$fault> for Action {
+                fn from(fault: $fault) -> Self {
+                    Action::$fault(fault)
+                }
+            }
+        )*
+
+        /// An action of the plan.
+        #[derive(Clone, PartialEq, Eq, Debug)]
+        pub enum Action {
+            /// `cX OPERATION`: a client begins an operation now, in addition to those it has in flight.
+            Client { client: u8, operation: Operation },
+            $($fault($fault),)*
+        }
+
+        /// The names of all faults.
+        pub(crate) const NAMES: &[&str] = &[$($name,)*];
+
+        /// Reads the arguments of the fault with this name.
+        fn read_fault(name: &str, rest: &mut Words<'_>) -> Result<Action, String> {
+            match name {
+                $($name => Ok($fault { $($field: Argument::read(rest)?,)* }.into()),)*
+                other => unreachable!("{other} is not in the table"),
+            }
+        }
+
+        impl Action {
+            /// The name and arguments of a fault; `None` for a client's operation.
+            fn parts(&self) -> Option<(&'static str, Vec<&dyn Argument>)> {
+                match self {
+                    Action::Client { .. } => None,
+                    $(Action::$fault($fault { $($field,)* }) => {
+                        let arguments: Vec<&dyn Argument> = vec![$($field,)*];
+                        Some(($name, arguments))
+                    })*
+                }
+            }
+        }
+    };
+}
+
+// A second word in a name selects one of several faults with the same first word; `cX` stands for any client.
+faults! {
+    /// Stops a node between two outputs. It has no effect on a node that is down.
+    "crash" Crash { node: Target, power: Power, back: Option<Span> }
+    /// Crashes the whole cluster at once.
+    "crash all" CrashAll { power: Power, back: Option<Span> }
+    /// Requests an orderly shutdown. A leader hands over its leadership first. `back` counts from the end of the
+    /// shutdown.
+    "stop" Stop { node: Target, back: Option<Span> }
+    /// An operator tells a node to hand over its leadership, to a given node or to one of its choice.
+    "transfer" Transfer { node: Target, to: Option<NodeId> }
+    /// Starts a node that is down. It has no effect on a running node.
+    "restart" Restart { node: Target }
+    /// The node processes no input. Messages and completions wait, and time continues.
+    "pause" Pause { node: Target, lasting: Lasting }
+    /// Ends a pause.
+    "resume" Resume { node: Target }
+
+    /// Messages from one group to another are lost from now on. Endpoints that are not in any group can reach
+    /// everybody.
+    "partition" Partition { sides: Sides, lasting: Lasting }
+    /// Cuts a node off from all other members and from clients, in both directions.
+    "isolate" Isolate { node: Target, lasting: Lasting }
+    /// Messages sent on these links are lost from now on. Shapes that groups cannot express (a ring, a chain, a random
+    /// graph) are lists of links.
+    "cut" Cut { links: Vec<(End, End)>, lasting: Lasting }
+    /// Messages on these links wait, including those already under way, and arrive in order and all at once when the
+    /// clog ends. New connections and the news of broken ones are not affected.
+    "clog" Clog { links: Vec<(End, End)>, lasting: Lasting }
+    /// Ends every partition, isolation, cut and clog.
+    "heal" Heal {}
+    /// Draws new message priorities. Requires `order priorities`.
+    "rerank" Rerank {}
+
+    /// Every disk operation, or every message from and to the node, takes this much longer.
+    "slow" SlowDown { node: Target, what: Slow, by: Span, lasting: Lasting }
+    /// The next disk operation of the node to end fails with an input/output error. Its writes are readable, but no
+    /// later sync makes them durable. The node stops itself; `back` counts from then.
+    "fail" FailDisk { node: Target, back: Option<Span> }
+    /// The node's disk has no space for a new file or a longer one. Creating one fails and may leave a part of it.
+    /// Several such faults do not add up: there is space again when the first of them ends.
+    ///
+    /// If it is `blocked`, the disk takes no writes at all, as after its directory was deleted or unmounted. The driver
+    /// tells the node, and operations under way wait until the fault ends.
+    "full" FillDisk { node: Target, blocked: Blocked, lasting: Lasting }
+    /// Damages durable bytes of a node, as far as the fault budget allows. If the disk has no bytes of that kind, the
+    /// line has no effect and does not count as fired. A node notices the damage only at its next start. Without an
+    /// index, a keyed random choice selects the record.
+    "rot" Rot { node: Target, part: RotPart, index: Option<Index>, damage: Damage }
+    /// The machine loses power and its disk loses everything. The node must refuse to start from then on, so it cannot
+    /// be in the core. Without `disk beyond=on` this has no effect before the cluster is founded.
+    "wipe" WipeDisk { node: NodeId }
+    /// From now on the disk reports syncs that it does not perform, and a power loss in this incarnation of the node
+    /// undoes everything since. Only allowed while every two quorums that must intersect have another member in common.
+    "lie" Lie { node: Target }
+    /// Copies the node's data directory as it can be read at that moment.
+    "copy" CopyDisk { node: Target }
+    /// The machine loses power, the copy replaces the contents of its disk, and the node starts from it. Allowed in two
+    /// cases: nobody can notice it, and every two quorums that must intersect have another member in common; or every
+    /// other running member knows a later incarnation. In the second case the node has to stop itself, so it cannot be
+    /// in the core.
+    "restore" RestoreDisk { node: Target }
+    /// Sets the rate error of the node's clock.
+    "skew" Skew { node: Target, ppm: Ppm }
+
+    /// A client processes no input.
+    "pause cX" PauseClient { client: ClientId, lasting: Lasting }
+    /// All connections of a client break. It opens new ones and continues.
+    "disconnect" Disconnect { client: ClientId }
+    /// A client's process dies with everything in flight (outcome unknown), and a new one replaces it with a new
+    /// session.
+    "crash cX" CrashClient { client: ClientId }
+
+    /// The clock of the node's machine jumps, and jumps the other way when the fault ends. The driver never passes a
+    /// decreasing time to the node, neither here nor in `runtime`. After a jump backward the node's time stands still,
+    /// apart from one nanosecond for each reading, until the machine's clock has caught up.
+    "jump" Jump { node: Target, by: Shift, lasting: Lasting }
+
+    /// An operator asks a node about itself, and sends it requests that it must refuse.
+    "inspect" Inspect { node: Target }
+    /// The node reports wrong hashes of its state, as if its memory were damaged.
+    "miscount" Miscount { node: Target, lasting: Lasting }
+    /// All nodes hear of a view with this round, so that the next leaders have views above it.
+    "outbid" Outbid { round: Round }
+    /// An operator tells a node to change the configuration. Only a leader does, if no other change is under way.
+    "change" Change { node: Target, settings: Settings }
+    /// The machine loses power and its disk loses everything. An empty disk joins the cluster in its place. Each time
+    /// that the fault repeats, an operator tells the leader to give it the vote of the lost one.
+    "replace" Replace { node: NodeId, lasting: Lasting }
+    /// An operator wants these machines to be the members, and takes the next step each time that the fault repeats:
+    /// spare machines join with empty disks, the leader hands over if it is to go, and the leader is asked for the
+    /// change. Only changes are asked for after which the core contains both quorums.
+    "members" Members { nodes: NodeSet, lasting: Lasting }
+    /// Repeats `change leader` until the cluster reaches the given epoch, by any change, or until the faults end.
+    "reconfigure" Reconfigure { retry: Retry, settings: Settings }
+
+    /// Clients begin large writes in turn, whether or not earlier ones have ended. `c0` takes part only if it is alone.
+    "load" Load { writes: Writes }
+    /// The node's disk, or each link between it and another member, moves only so many bytes per second.
+    "narrow" Narrow { node: Target, what: Slow, to: Rate, lasting: Lasting }
+}
+
+impl Action {
+    pub(crate) fn read(rest: &mut Words<'_>) -> Result<Self, String> {
+        let first = rest.next("an action")?;
+        if let Some(ClientId(client)) = ClientId::parse(first) {
+            return Ok(Action::Client { client, operation: line::operation(rest)? });
+        }
+        let second = rest.peek().unwrap_or_default();
+        let is_this = |name: &&&str| match name.split_once(' ') {
+            Some((name, "cX")) => name == first && ClientId::parse(second).is_some(),
+            Some((name, object)) => name == first && object == second,
+            None => false,
+        };
+        let simple = || NAMES.iter().filter(|name| !name.contains(' '));
+        let found = NAMES.iter().find(is_this).or_else(|| simple().find(|name| **name == first));
+        let name = found.ok_or_else(|| unknown("action", first, simple().copied().collect::<Vec<_>>()))?;
+        if name.split_once(' ').is_some_and(|(_, object)| object == second) {
+            rest.take(second);
+        }
+        read_fault(name, rest)
+    }
+
+    /// Checks that everything the action names exists. `triggered` says whether its line waits for a protocol event.
+    pub(crate) fn check(&self, scenario: &Scenario, triggered: bool) -> Result<(), String> {
+        if let Action::Client { client, operation } = self {
+            check::client(scenario, *client)?;
+            return check::verbs(operation);
+        }
+        let Some((_, arguments)) = self.parts() else { return Ok(()) };
+        arguments.iter().try_for_each(|argument| argument.check(scenario, triggered))?;
+        rules::check(self, scenario)
+    }
+
+    /// The member that the action applies to, if there is one.
+    pub fn target(&self) -> Option<Target> {
+        self.parts().and_then(|(_, arguments)| arguments.iter().find_map(|argument| argument.target()))
+    }
+
+    /// How long the fault lasts, if it ends by itself.
+    pub(crate) fn lasting(&self) -> Option<Lasting> {
+        self.parts().and_then(|(_, arguments)| arguments.iter().find_map(|argument| argument.lasting()))
+    }
+}
+
+impl fmt::Display for Action {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (self, self.parts()) {
+            (Action::Client { client, operation }, _) => write!(f, "c{client} {operation}"),
+            (_, Some((name, arguments))) => {
+                f.write_str(name.trim_end_matches(" cX"))?;
+                arguments.iter().try_for_each(|argument| argument.write(f))
+            }
+            (_, None) => Ok(()),
+        }
+    }
+}

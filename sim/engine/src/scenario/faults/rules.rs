@@ -1,0 +1,63 @@
+//! What a fault requires of its scenario, beyond the checks of its single arguments.
+
+use super::{Action, Damage, Jump, Replace, Rerank, Rot, RotPart, WipeDisk};
+use crate::scenario::{Order, Scenario, check};
+
+pub(super) fn check(action: &Action, scenario: &Scenario) -> Result<(), String> {
+    match action {
+        Action::Rerank(fault) => fault.check(scenario),
+        Action::Rot(fault) => fault.check(),
+        Action::WipeDisk(fault) => fault.check(scenario),
+        Action::Jump(fault) => fault.check(scenario),
+        Action::Replace(fault) => fault.check(scenario),
+        _ => Ok(()),
+    }
+}
+
+impl Rerank {
+    fn check(&self, scenario: &Scenario) -> Result<(), String> {
+        check::require(matches!(scenario.order, Order::Priorities { .. }), || {
+            "there are no priorities to change: this needs a line such as \"order priorities links step=20ms\"".into()
+        })
+    }
+}
+
+impl Rot {
+    fn check(&self) -> Result<(), String> {
+        let Self { part, index, damage, .. } = self;
+        check::require(*part != RotPart::Identity || index.is_none(), || "the identity has no index".into())?;
+        check::require(*part != RotPart::Snapshot || index.is_none(), || "there is one snapshot at most".into())?;
+        let segment = *part == RotPart::Segment;
+        check::require(!segment || index.is_none(), || "a segment holds many indexes".into())?;
+        check::require(!segment || !matches!(damage, Damage::Bit | Damage::Misdirected), || {
+            "all of a segment rots: whole, zero or unreadable".into()
+        })
+    }
+}
+
+impl WipeDisk {
+    fn check(&self, scenario: &Scenario) -> Result<(), String> {
+        let node = self.node;
+        check::require(!scenario.core().contains(&node), || {
+            format!("{node} cannot recover from that, so it must not belong to the core (liveness core=...)")
+        })
+    }
+}
+
+impl Jump {
+    fn check(&self, scenario: &Scenario) -> Result<(), String> {
+        // A lease assumes a bound on the rate error of clocks, and no jumps.
+        check::require(scenario.cluster.lease.is_none(), || {
+            "the error of a clock that jumps exceeds the bound of every lease: this needs lease=off".into()
+        })
+    }
+}
+
+impl Replace {
+    fn check(&self, scenario: &Scenario) -> Result<(), String> {
+        let node = self.node;
+        check::require(!scenario.core().contains(&node), || {
+            format!("{node} may wait for its vote for ever, so it must not belong to the core (liveness core=...)")
+        })
+    }
+}

@@ -1,0 +1,55 @@
+//! A replicated service other than the store, as the simulator sees it.
+
+mod any_service;
+mod judge;
+
+pub(crate) use any_service::AnyService;
+pub(crate) use judge::{Call, Model};
+
+use crate::choice::{Chooser, Stream};
+
+/// A request of a client to your service. It has at least one byte.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Request {
+    /// Executed through the log, by [`Service::apply`].
+    Write(Vec<u8>),
+    /// Answered from the current state, by [`Service::query`].
+    Read(Vec<u8>),
+}
+
+/// Random numbers for one request. Another run of the same scenario draws the same numbers.
+#[derive(Clone, Debug)]
+pub struct Random {
+    choose: Chooser,
+    client: u8,
+    number: u32,
+    drawn: u64,
+}
+
+impl Random {
+    pub(crate) fn new(choose: Chooser, client: u8, number: u32) -> Self {
+        Self { choose, client, number, drawn: 0 }
+    }
+
+    /// A number from 0 to `limit` - 1. Panics if `limit` is 0.
+    pub fn below(&mut self, limit: u64) -> u64 {
+        assert!(limit > 0, "there is no number below 0");
+        self.drawn += 1;
+        let words = [u64::from(self.client), u64::from(self.number), self.drawn];
+        self.choose.between(0, limit - 1, Stream::Request, &words)
+    }
+
+    /// One of these items. Panics if there is none.
+    pub fn pick<'i, T>(&mut self, items: &'i [T]) -> &'i T {
+        &items[self.below(items.len() as u64) as usize]
+    }
+}
+
+/// A service with everything that the simulator needs to know of it.
+pub(crate) struct Subject {
+    /// The service in its first state.
+    pub service: AnyService,
+    pub request: Box<dyn Fn(&mut Random) -> Request + Send + Sync>,
+    /// Creates the model in its first state.
+    pub model: Option<Box<dyn Fn() -> Box<dyn Model> + Send + Sync>>,
+}
