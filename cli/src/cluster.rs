@@ -1,9 +1,9 @@
 //! `ios cluster`: shows and changes the configuration of a running cluster.
 
 use crate::{
-    arguments::{Format, Global},
     connection::endpoints,
     exit::{Exit, Failure},
+    options::{Format, Global},
     output::line,
 };
 use clap::Subcommand;

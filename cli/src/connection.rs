@@ -1,9 +1,9 @@
 //! Finds and connects to the cluster that the command line names.
 
 use crate::{
-    arguments::Global,
     config::{CLIENT_PORT, ClusterFile, ConfigError, PEER_PORT},
     exit::{Exit, Failure},
+    options::Global,
 };
 use bytes::Bytes;
 use iosdb_client::{BlockingClient, WRONG_PORT, ask};

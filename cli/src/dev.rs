@@ -3,14 +3,16 @@
 //! Every member is a separate process, so users can kill one and watch the others. All stop when `ios dev` ends.
 
 use crate::{
-    arguments::{Dev, Global},
     config::{ClusterFile, Listen},
     exit::{Exit, Failure},
     member_process::{self, StartOptions, how_it_ended},
+    options::Global,
     output::{line, notice},
-    shell_commands::{self, ServeCommand, quoted},
+    serve_command::ServeCommand,
+    shell_commands::{self, quoted},
     signals, temp_dir,
 };
+use clap::Args;
 use iosdb_client::ask_status;
 use iosdb_core::{ids::NodeId, time::Span};
 use iosdb_server::directory::{Directory, DirectoryError, Owner};
@@ -39,6 +41,19 @@ const HTTP_PORT_OFFSET: u16 = crate::config::HTTP_PORT - crate::config::CLIENT_P
 /// From the client port of a member to its port for clients of etcd, if `--base-port` is given. Otherwise the members
 /// have the first free ports from the one of etcd on.
 const ETCD_PORT_OFFSET: u16 = 2 * PEER_PORT_OFFSET;
+
+#[derive(Args, Clone, Debug)]
+pub struct Dev {
+    /// Number of members [default: 3, or as many as the --config file has; its other settings apply too]
+    #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=10))]
+    pub nodes: Option<u8>,
+    /// Client port of the first member. Ports between members begin 10 above it, HTTP ports 4265 above
+    #[arg(long, value_name = "PORT", default_value_t = crate::config::CLIENT_PORT)]
+    pub base_port: u16,
+    /// Keep the data in this directory. Without it, data is temporary and removed at the end
+    #[arg(long, value_name = "DIR")]
+    pub data: Option<PathBuf>,
+}
 
 struct Cluster {
     nodes: u8,

@@ -1,11 +1,11 @@
 //! `ios doctor`: prints the present and coming problems of a cluster, each with its next step.
 
 use crate::{
-    arguments::{Format, Global},
     diagnosis::{Finding, MEMBER_DOWN, diagnose},
     exit::{Exit, Failure},
     health::ClusterHealth,
     members::{Member, leader, statuses},
+    options::{Format, Global},
     output::{format_span, line},
     recover::advice::lost_quorum,
 };

@@ -1,10 +1,10 @@
 //! `ios health`: one line for each member, and one that tells whether the cluster commits writes.
 
 use crate::{
-    arguments::{Format, Global},
     diagnosis::diagnose,
     exit::{Exit, Failure},
     members::{Member, ask_all, leader, statuses},
+    options::{Format, Global},
     output::{columns, data, format_span, line},
 };
 use iosdb_client::ask_member;

@@ -4,8 +4,8 @@
 //! so the file system may be read-only.
 
 use crate::{
-    arguments::{Format, Global},
     exit::{Exit, Failure},
+    options::{Format, Global},
     output::{columns, data, line},
 };
 use bytes::Bytes;

@@ -12,9 +12,9 @@ mod watch;
 mod tests;
 
 use crate::{
-    arguments::{Format, Global},
     connection::{Answer, Connection},
     exit::{Exit, Failure},
+    options::{Format, Global},
     output::{columns, data, field, notice},
 };
 use arguments::{Delete, Etcd, KvCommand, List};

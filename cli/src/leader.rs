@@ -3,9 +3,9 @@
 //! Only members of one cluster get the command, even if an endpoint belongs to another one.
 
 use crate::{
-    arguments::Global,
     connection::endpoints,
     exit::{Exit, Failure},
+    options::Global,
 };
 use iosdb_client::{AskError, ask, ask_member, find_cluster};
 use iosdb_core::{

@@ -5,6 +5,7 @@
 mod address_checks;
 mod allocator;
 mod arguments;
+mod options;
 mod backup;
 mod nonblocking_output;
 mod serve;
@@ -12,6 +13,7 @@ mod member_process;
 mod children;
 mod signals;
 mod shell_commands;
+mod serve_command;
 mod temp_dir;
 mod temporary;
 mod dev;
@@ -39,9 +41,11 @@ mod member;
 mod new_disk;
 mod recover;
 
-use arguments::{Arguments, Bench, Command, Format};
+use arguments::{Arguments, Command};
+use bench::arguments::Bench;
 use clap::CommandFactory;
 use exit::{Exit, Failure};
+use options::Format;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {

@@ -2,10 +2,10 @@
 
 use crate::{
     address_checks::check_change,
-    arguments::{Format, Global, address, node},
     cluster::{operator, print_epoch},
     exit::{Exit, Failure},
     members::ask_all,
+    options::{Format, Global, address, node},
     output::{columns, data, line, notice},
 };
 use clap::{ArgGroup, Args, Subcommand};

@@ -1,10 +1,10 @@
 //! Collects the reports of all members, for `ios status`, `ios health` and `ios doctor`.
 
 use crate::{
-    arguments::Global,
     config::ClusterFile,
     connection::endpoints,
     exit::Failure,
+    options::Global,
     shell_commands::{as_user, is_service, machine},
 };
 use iosdb_client::{AskError, WRONG_PORT, ask};

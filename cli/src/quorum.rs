@@ -1,15 +1,27 @@
 //! `ios quorum`: the properties of a quorum system for a number of members, or why it is unsafe.
 
 use crate::{
-    arguments::{Format, Global, Quorum},
     exit::{Exit, Failure},
+    options::{Format, Global},
     output::{columns, data, line},
 };
+use clap::Args;
 use iosdb_core::{
     ids::{NodeId, NodeSet},
     quorum::{QuorumSpec, QuorumSystem},
 };
 use serde_json::{Value, json};
+
+#[derive(Args, Clone, Debug)]
+pub struct Quorum {
+    /// Quorum system, as in the configuration file: majority, non-strict-majority, all-in, one-in, fixed:K,
+    /// weighted:..., grid:..., explicit:...
+    #[arg(value_name = "SPEC")]
+    pub spec: String,
+    /// Number of members
+    #[arg(short, long, value_name = "N")]
+    pub nodes: u8,
+}
 
 pub fn run(global: &Global, asked: &Quorum) -> Result<Exit, Failure> {
     let wrong = |error| Failure::new(Exit::Usage, format!("{error}"));

@@ -7,9 +7,10 @@ mod completion;
 mod programs;
 
 use crate::{
-    arguments::{Arguments, Global},
+    arguments::Arguments,
     connection::Connection,
     exit::{Exit, Failure},
+    options::Global,
     output::{self, data, line},
 };
 use bytes::Bytes;

@@ -2,15 +2,16 @@
 
 use crate::{
     address_checks, allocator,
-    arguments::{Global, MemberArguments, Serve},
     config::{ClusterFile, Listen, Replace},
     connection::file,
     exit::{Exit, Failure},
     member,
     new_disk::{self, NewDisk},
     nonblocking_output,
+    options::{Global, MemberArguments, Serve},
     output::notice,
-    shell_commands::{ServeCommand, absolute_text, as_user, find_listener, own_command, quoted},
+    serve_command::ServeCommand,
+    shell_commands::{absolute_text, as_user, find_listener, own_command, quoted},
     signals,
 };
 use iosdb_core::{ids::NodeId, interface::Fault};

@@ -1,10 +1,10 @@
 //! `ios status`: a table of all members, and the first problem of each below it.
 
 use crate::{
-    arguments::{Format, Global},
     diagnosis::{Finding, diagnose},
     exit::{Exit, Failure},
     members::{Member, ask_all, statuses},
+    options::{Format, Global},
     output::{columns, data, format_span, line},
 };
 use iosdb_core::{ids::Index, message::Report};

@@ -1,9 +1,9 @@
 //! `ios transfer`: transfers leadership to another member.
 
 use crate::{
-    arguments::{Format, Global},
     exit::{Exit, Failure},
     leader,
+    options::{Format, Global},
     output::line,
 };
 use iosdb_client::ask;

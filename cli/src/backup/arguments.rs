@@ -1,6 +1,6 @@
 //! The options of `ios backup` and `ios restore`.
 
-use crate::arguments::{MemberArguments, span};
+use crate::options::{MemberArguments, span};
 use clap::{Args, Subcommand, value_parser};
 use iosdb_core::time::Span;
 use std::path::PathBuf;

@@ -12,10 +12,10 @@ pub mod target;
 pub use restore::restore;
 
 use crate::{
-    arguments::{Format, Global},
     connection::{Connection, endpoints},
     exit::{Exit, Failure},
     members::{self, Member},
+    options::{Format, Global},
     output::{data, line, notice},
     temporary,
 };

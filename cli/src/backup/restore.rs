@@ -5,13 +5,13 @@ use super::{
     file::{self, Backup, Contents},
 };
 use crate::{
-    arguments::Global,
     config::Listen,
     connection,
     exit::{Exit, Failure},
+    options::Global,
     output::notice,
     serve::{data, member_id, write_for_owner},
-    shell_commands::ServeCommand,
+    serve_command::ServeCommand,
 };
 use iosdb_core::backup::{Origin, RestoredLeases};
 use iosdb_gateway::backup::utc;

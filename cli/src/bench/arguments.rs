@@ -1,9 +1,82 @@
-//! The options of `ios bench run` and `ios bench sweep`.
+//! The commands of `ios bench` and their options.
 
-use crate::arguments::{count_of, seconds, size, span_or_zero};
-use clap::Args;
+use super::{abuse::BenchAbuse, overload::BenchOverload};
+use crate::options::{count_of, seconds, size, span_or_zero};
+use clap::{Args, Subcommand};
 use iosdb_core::time::Span;
+use iosdb_server::disk::Persistence;
 use std::path::PathBuf;
+
+#[derive(Subcommand, Clone, Debug)]
+pub enum Bench {
+    /// Measure how long a disk takes for one synced write
+    #[command(before_help = "Examples:\n  ios bench disk --data /var/lib --size 4096 --count 2000\n  \
+                             ios bench disk --persistence dsync,odsync,direct")]
+    Disk(BenchDisk),
+    /// Measure how long a put takes, compared with a synced write on the same disk
+    #[command(before_help = "Examples:\n  ios bench put\n  ios bench put --nodes 1 --count 5000\n  \
+                             ios bench put --endpoints 10.0.0.1:8080,10.0.0.2:8080")]
+    Put(BenchPut),
+    /// Measure throughput, latency and processor time with many clients, in a closed or an open loop
+    #[command(before_help = "Examples:\n  ios bench run --clients 256\n  \
+                             ios bench run --clients 256 --reads 90 --read stale --seconds 10\n  \
+                             ios bench run --rate 5000 --clients 500\n  \
+                             ios bench run --workload workload.conf --csv . --config ios.toml")]
+    Run(BenchRun),
+    /// Repeat `ios bench run` for a range of client counts
+    #[command(before_help = "Examples:\n  ios bench sweep --clients-min 1 --clients-max 201 --clients-step 50\n  \
+                             ios bench sweep --seconds 3 --csv results --endpoints 10.0.0.1:8080")]
+    Sweep(BenchSweep),
+    /// Measure how much misbehaving clients of one member slow down all others
+    ///
+    /// They hold idle connections, send garbage, or do not read their answers. The exit code is 8 if the slowdown is
+    /// too high.
+    #[command(before_help = "Examples:\n  ios bench abuse\n  ios bench abuse --idle 1000 --garbage 100 --turns 1\n  \
+                             ios bench abuse --deaf 0 --rate 5000 --endpoints 10.0.0.1:8080,10.0.0.2:8080")]
+    Abuse(BenchAbuse),
+    /// Measure a temporary cluster at 0.5 to 10 times the capacity of a narrow link or a slow disk
+    ///
+    /// Each write has the deadline of --timeout. The exit code is 8 if goodput falls, refreshes of a lease are slow,
+    /// the load causes an election, or outcomes are unknown or wrong.
+    #[command(before_help = "Examples:\n  ios bench overload --plot overload.svg\n  \
+                             ios bench overload --bottleneck disk --mbits 40 --timeout 2s")]
+    Overload(BenchOverload),
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct Measure {
+    /// Measure the disk of this directory, in a temporary directory that is removed afterwards
+    #[arg(long, value_name = "DIR", default_value = ".")]
+    pub data: PathBuf,
+    /// Number of writes
+    #[arg(long, value_name = "N", default_value_t = 2000)]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
+    pub count: u64,
+    /// Bytes per write
+    #[arg(long, value_name = "BYTES", default_value_t = 64, value_parser = size::<1, 1_000_000>)]
+    pub size: u32,
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct BenchDisk {
+    #[command(flatten)]
+    pub measure: Measure,
+    /// Make writes durable in this way: dsync, odsync, direct or none. Several are measured one after the other
+    #[arg(long, value_name = "MODE,...", value_delimiter = ',', default_value = "dsync", value_parser = persistence)]
+    pub persistence: Vec<Persistence>,
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct BenchPut {
+    #[command(flatten)]
+    pub measure: Measure,
+    /// Make writes durable in this way, on the disk and in the members started for the measurement
+    #[arg(long, value_name = "MODE", default_value = "dsync", value_parser = persistence)]
+    pub persistence: Persistence,
+    /// Number of members to start for the measurement, unless --endpoints names a cluster
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=10))]
+    pub nodes: u8,
+}
 
 #[derive(Args, Clone, Debug)]
 pub struct BenchRun {
@@ -88,4 +161,12 @@ pub struct Load {
     /// Directory for the data of the temporary cluster; a subdirectory is created and removed
     #[arg(long, value_name = "DIR", default_value = ".")]
     pub data: PathBuf,
+}
+
+fn persistence(text: &str) -> Result<Persistence, String> {
+    let named = Persistence::ALL.into_iter().find(|(name, _)| *name == text);
+    named.map(|(_, persistence)| persistence).ok_or_else(|| match Persistence::in_place_of(text) {
+        Some(mode) => format!("use {mode} instead"),
+        None => format!("choose one of {}", Persistence::ALL.map(|(name, _)| name).join(", ")),
+    })
 }

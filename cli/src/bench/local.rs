@@ -1,9 +1,9 @@
 //! A temporary cluster inside the benchmark's process, for measurements without a cluster.
 
 use crate::{
-    arguments::Global,
     config::{ClusterFile, Listen, Member},
     exit::{Exit, Failure},
+    options::Global,
     serve::start,
     temp_dir,
     temporary::Temporary,

@@ -32,9 +32,9 @@ pub use overload::overload;
 pub use probe::{disk, put};
 
 use crate::{
-    arguments::Global,
     connection::{check_ports, client_options, endpoints},
     exit::{Exit, Failure},
+    options::Global,
 };
 use arguments::{BenchRun, BenchSweep, Load};
 use beside::Beside;

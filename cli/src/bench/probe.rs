@@ -1,13 +1,14 @@
 //! `ios bench disk` and `ios bench put`: the latency of single synced writes, and of single puts compared with them.
 
 use super::{
+    arguments::{BenchDisk, BenchPut},
     local::{LocalCluster, TempDir},
     report::{histogram, times},
 };
 use crate::{
-    arguments::{BenchDisk, BenchPut, Global},
     connection::Connection,
     exit::{Exit, Failure},
+    options::Global,
 };
 use bytes::Bytes;
 use hdrhistogram::Histogram;

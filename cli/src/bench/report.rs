@@ -2,8 +2,8 @@
 
 use super::{beside::Happened, cpu::Servers, load::Plan, measurement::Measurement};
 use crate::{
-    arguments::{Format, Global},
     exit::Failure,
+    options::{Format, Global},
     output::{columns, data, line},
 };
 use hdrhistogram::Histogram;

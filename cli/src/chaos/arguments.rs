@@ -1,7 +1,7 @@
 //! The options of `ios chaos`.
 
 use super::plan::{Fault, parse_faults};
-use crate::arguments::span;
+use crate::options::span;
 use clap::Args;
 use iosdb_core::time::Span;
 use std::path::PathBuf;

@@ -38,9 +38,9 @@ mod report;
 mod outcome;
 
 use crate::{
-    arguments::Global,
     dev::watch_signals,
     exit::{Exit, Failure},
+    options::Global,
     output::notice,
     temp_dir,
 };

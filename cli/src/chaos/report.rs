@@ -2,8 +2,8 @@
 
 use super::{claim_rules::ClaimCounts, load::Counts, outcome::FaultOutcome, plan::Fault};
 use crate::{
-    arguments::{Format, Global},
     exit::Failure,
+    options::{Format, Global},
     output::{columns, data, line},
 };
 use iosdb_checker::{

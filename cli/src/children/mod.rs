@@ -16,8 +16,8 @@ pub mod program;
 mod tree;
 
 use crate::{
-    arguments::Global,
     exit::{Exit, Failure},
+    options::Global,
 };
 use clap::Subcommand;
 use iosdb_core::time::{Span, Time};

@@ -1,6 +1,6 @@
 //! The commands for locks, elections and semaphores, and their options.
 
-use crate::arguments::{span_or_zero, ttl};
+use crate::options::{span_or_zero, ttl};
 use clap::{Args, Subcommand, value_parser};
 use iosdb_core::time::Span;
 use iosdb_store::recipes::PERMITS_MAX;

@@ -1,8 +1,8 @@
 //! The answer of `ios leader`, in each format.
 
 use crate::{
-    arguments::{Format, Global},
     exit::{Exit, Failure},
+    options::{Format, Global},
     output::{columns, data, field, line, notice},
 };
 use iosdb_gateway::export::insert_bytes;

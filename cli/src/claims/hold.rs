@@ -2,9 +2,9 @@
 
 use super::{CLUSTER_CHECK_INTERVAL, Event, arguments::Run, once::Period, printable, requests::Requests};
 use crate::{
-    arguments::Global,
     children::{CommandEvent, Deadline, Ending, GRACE_MAX, Launcher, Policy},
     exit::{Exit, Failure},
+    options::Global,
     output::notice,
     signals,
 };

@@ -9,10 +9,10 @@ mod register;
 mod requests;
 
 use crate::{
-    arguments::Global,
     children::CommandEvent,
     connection::{CLOSE_TIMEOUT, check_ports, client_options, endpoints},
     exit::{Exit, Failure},
+    options::Global,
     signals,
 };
 use arguments::{ClaimCommand, Run};

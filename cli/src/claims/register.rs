@@ -6,9 +6,9 @@
 
 use super::{Event, arguments::Register, requests::Requests};
 use crate::{
-    arguments::Global,
     children::{CommandEvent, Deadline, GRACE_MAX, Launcher, Policy},
     exit::{Exit, Failure},
+    options::Global,
     output::notice,
     signals,
 };

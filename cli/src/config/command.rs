@@ -2,8 +2,8 @@
 
 use super::{CLIENT_PORT, ClusterFile, ConfigError, HTTP_PORT, Origin, PEER_PORT, ResolvedSetting, prototype};
 use crate::{
-    arguments::{Format, Global},
     exit::{Exit, Failure},
+    options::{Format, Global},
     output::{data, line, notice},
 };
 use clap::{Args, Subcommand, ValueEnum};

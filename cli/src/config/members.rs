@@ -152,7 +152,7 @@ pub fn addresses(members: &[Member]) -> BTreeMap<NodeId, Addresses> {
 impl TomlValue for NodeId {
     const EXPECTED: &'static str = u8::EXPECTED;
     fn read(value: &DeValue<'_>) -> Result<Self, String> {
-        value.as_str().map_or_else(|| u8::read(value).map(NodeId), crate::arguments::node)
+        value.as_str().map_or_else(|| u8::read(value).map(NodeId), crate::options::node)
     }
     fn write(&self) -> Option<String> {
         self.0.write()

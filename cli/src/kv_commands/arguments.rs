@@ -1,9 +1,9 @@
 //! The command line of the commands about keys, leases and revisions.
 
 use crate::{
-    arguments::{span_or_zero, ttl},
     config::check_address,
     exit::{Exit, Failure},
+    options::{span_or_zero, ttl},
 };
 use clap::{Args, Subcommand};
 use iosdb_core::{ids::LeaseId, time::Span};

@@ -8,9 +8,9 @@ use super::{
     outcome_of, outcomes_of,
 };
 use crate::{
-    arguments::{Format, Global},
     connection::{Answer, Connection, endpoints},
     exit::{Exit, Failure},
+    options::{Format, Global},
     output::{columns, data, line, notice},
     temp_dir,
 };

@@ -18,9 +18,9 @@ pub use export::export;
 
 use super::{arguments::Etcd, ask_again, lists::found_in, outcome_of};
 use crate::{
-    arguments::{Format, Global},
     connection::{Answer, Connection},
     exit::{Exit, Failure},
+    options::{Format, Global},
     output::{columns, data, line, notice},
     signals,
 };

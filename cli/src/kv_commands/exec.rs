@@ -1,10 +1,10 @@
 //! Runs the command of `ios watch --exec`: one run at a time, and again with backoff until a run succeeds.
 
 use crate::{
-    arguments::Global,
     children::{CommandEvent, Deadline, GRACE_MAX, GuardedCommand, Launcher, Policy},
     connection::Connection,
     exit::{Exit, Failure},
+    options::Global,
     output::notice,
     signals,
 };

@@ -2,9 +2,9 @@
 
 use super::{arguments::LeaseCommand, outcome_of, text, transactions};
 use crate::{
-    arguments::{Format, Global},
     connection::{Answer, Connection},
     exit::{Exit, Failure},
+    options::{Format, Global},
     output::{columns, data, line, notice},
     signals,
 };

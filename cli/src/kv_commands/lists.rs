@@ -4,9 +4,9 @@
 
 use super::{PAIR, arguments::Selection, has_lost_results, insert_bytes, insert_marks, outcome_of, pair, text};
 use crate::{
-    arguments::{Format, Global},
     connection::Connection,
     exit::{Exit, Failure},
+    options::{Format, Global},
     output::{aligned, data, field, line, notice},
 };
 use bytes::Bytes;

@@ -2,9 +2,9 @@
 
 use super::{insert_bytes, insert_marks, outcomes_of};
 use crate::{
-    arguments::{Format, Global},
     connection::Connection,
     exit::{Exit, Failure},
+    options::{Format, Global},
     output::{columns, data, line},
 };
 use iosdb_core::service::Access;

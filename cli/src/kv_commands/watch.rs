@@ -2,9 +2,9 @@
 
 use super::{arguments::Watch as Arguments, exec::Runner, insert_bytes, insert_marks, text};
 use crate::{
-    arguments::{Format, Global},
     connection::{Connection, check_ports, endpoints},
     exit::{Exit, Failure},
+    options::{Format, Global},
     output::{aligned, data, field, notice},
     signals,
 };

@@ -3,7 +3,8 @@
 
 use crate::{
     config::ClusterFile,
-    shell_commands::{ServeCommand, absolute_text, quoted},
+    serve_command::ServeCommand,
+    shell_commands::{absolute_text, quoted},
 };
 use iosdb_client::ask_status;
 use iosdb_core::{OpenError, interface::Fault, journal::JournalError, message::LinkRefusal, time::Span};

@@ -11,13 +11,13 @@ pub mod advice;
 mod silence;
 
 use crate::{
-    arguments::{Global, Serve},
     cluster::{edit, in_force},
     config::{ClusterFile, Replace},
     exit::{Exit, Failure},
     member::{LEARNER, describe},
     members::{ask_all, leader, statuses},
-    shell_commands::ServeCommand,
+    options::{Global, Serve},
+    serve_command::ServeCommand,
 };
 use iosdb_client::ask_status;
 use iosdb_core::{

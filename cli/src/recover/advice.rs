@@ -2,10 +2,10 @@
 
 use super::names;
 use crate::{
-    arguments::Global,
     cluster::in_force,
     diagnosis::Finding,
     members::{Member, StartInfo},
+    options::Global,
     shell_commands::{program, quoted},
 };
 use iosdb_core::{configuration::Configuration, ids::NodeSet, message::Storage};

@@ -1,6 +1,6 @@
 //! The options of `ios recover`.
 
-use crate::arguments::node;
+use crate::options::node;
 use clap::{Args, Subcommand};
 use iosdb_core::ids::NodeId;
 use std::path::PathBuf;

@@ -9,11 +9,11 @@ pub mod advice;
 pub mod arguments;
 
 use crate::{
-    arguments::{Format, Global},
     backup::{file, target::Target},
     connection,
     exit::{Exit, Failure},
     members::{self, leader_of},
+    options::{Format, Global},
     output::{columns, line, notice},
     serve::{empty_store, write_for_owner},
     shell_commands::{absolute_text, program, quoted},

@@ -4,10 +4,11 @@
 
 use super::completion::subcommands;
 use crate::{
-    arguments::{Arguments, Command, Global, spellings},
+    arguments::{Arguments, Command, spellings},
     children,
     exit::{Exit, Failure},
     kv_commands::arguments::{KvCommand, LeaseCommand},
+    options::Global,
     signals,
 };
 use clap::{CommandFactory, error::ErrorKind};

@@ -18,9 +18,9 @@ use super::{
     workload::{Length, Workload},
 };
 use crate::{
-    arguments::{Format, Global},
     connection::{self, Connection, client_options, resolve},
     exit::{Exit, Failure},
+    options::{Format, Global},
     output::{data, line},
 };
 use clap::Args;
@@ -69,7 +69,7 @@ pub struct BenchAbuse {
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub turns: u32,
     /// Seconds of each measurement
-    #[arg(long, value_name = "S", default_value_t = 5, value_parser = crate::arguments::seconds::<3600>)]
+    #[arg(long, value_name = "S", default_value_t = 5, value_parser = crate::options::seconds::<3600>)]
     pub seconds: u32,
     /// Highest accepted ratio of the 99th percentiles with and without the abusive connections
     #[arg(long, value_name = "TIMES", default_value_t = 2.0)]

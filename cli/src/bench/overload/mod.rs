@@ -12,9 +12,9 @@ mod plot;
 
 use super::local::TempDir;
 use crate::{
-    arguments::Global,
     connection::client_options,
     exit::{Exit, Failure},
+    options::Global,
     output::notice,
 };
 use clap::{Args, ValueEnum};
@@ -48,10 +48,10 @@ pub struct BenchOverload {
     pub mbits: u64,
     /// Size of a value in bytes
     #[arg(long, value_name = "BYTES", default_value_t = 32_768)]
-    #[arg(value_parser = crate::arguments::size::<1024, 1_000_000>)]
+    #[arg(value_parser = crate::options::size::<1024, 1_000_000>)]
     pub value_size: u32,
     /// Seconds to measure each step. A warm-up as long as --timeout comes first, in which the queues fill
-    #[arg(long, value_name = "S", default_value_t = 5, value_parser = crate::arguments::seconds::<600>)]
+    #[arg(long, value_name = "S", default_value_t = 5, value_parser = crate::options::seconds::<600>)]
     pub seconds: u32,
     /// Draw goodput and latency into this SVG file
     #[arg(long, value_name = "FILE")]

@@ -5,8 +5,8 @@ use super::{
     load::Audit,
 };
 use crate::{
-    arguments::{Format, Global},
     exit::Failure,
+    options::{Format, Global},
     output::{columns, data, format_span, line},
 };
 use iosdb_core::time::Span;

@@ -9,7 +9,6 @@ use super::{
     stream,
 };
 use crate::{
-    arguments::{Format, Global},
     connection::Connection,
     exit::{Exit, Failure},
     kv_commands::{
@@ -18,6 +17,7 @@ use crate::{
         leases,
         lists::{Pages, found_in},
     },
+    options::{Format, Global},
     output::line,
 };
 use bytes::Bytes;

@@ -1,0 +1,184 @@
+//! The options that several commands share, and the parsers of their values.
+
+use clap::{Args, ValueEnum};
+use iosdb_core::{
+    ids::NodeId,
+    message::{ReadMode, check_address},
+    time::Span,
+    units,
+};
+use iosdb_store::{TTL_MAX, TTL_MIN};
+use std::{ffi::OsString, path::PathBuf};
+
+/// Heading in the help of every command, so that its own options come first.
+pub const GLOBAL: &str = "Global options";
+
+/// The names of all environment variables of Ios begin with this.
+pub const PREFIX: &str = "IOS_";
+
+/// Options that every command accepts.
+#[derive(Args, Clone, Debug)]
+#[command(next_help_heading = GLOBAL)]
+pub struct Global {
+    /// Read the cluster's members and settings from this file. Without it, commands connect to the members on the
+    /// default ports of this machine. On the command line, it overrides IOS_ENDPOINTS
+    #[arg(long, global = true, value_name = "FILE", env = "IOS_CONFIG")]
+    pub config: Option<PathBuf>,
+    /// Connect to these members instead of those in the configuration file. One is enough: it knows the others
+    #[arg(long, global = true, value_name = "HOST:PORT,...", value_delimiter = ',', env = "IOS_ENDPOINTS")]
+    #[arg(value_parser = address)]
+    pub endpoints: Vec<String>,
+    /// Print answers in this format
+    #[arg(short, long, global = true, value_name = "FORMAT", env = "IOS_OUTPUT")]
+    #[arg(alias = "write-out", short_alias = 'w')]
+    pub output: Option<Format>,
+    /// Wait at most this long for an outcome, such as 500ms, 30s or 5m
+    #[arg(long, global = true, value_name = "TIME", default_value = "5s", value_parser = span, env = "IOS_TIMEOUT")]
+    #[arg(alias = "command-timeout")]
+    pub timeout: Span,
+    /// Choose the members that may answer a read: leader, participant (any member with `participant_read = true`), or
+    /// stale (any member, at once, perhaps with old data)
+    #[arg(long, global = true, value_name = "MODE", value_parser = read_mode)]
+    pub read: Option<ReadMode>,
+    /// Suggest a new election after this many failed attempts; 0 for never [default: 4]
+    #[arg(long, global = true, value_name = "N", env = "IOS_BEFORE_FORCE")]
+    pub before_force: Option<u32>,
+    /// Log at this level: error, warn, info, debug, trace, or a filter such as iosdb_server=debug
+    #[arg(long, global = true, value_name = "LEVEL", env = "IOS_LOG")]
+    pub log: Option<String>,
+}
+
+impl Global {
+    /// The variables for a user's command. If the environment names a cluster, an option may have overridden that, and
+    /// an `ios` in the command must not use another cluster than this process. An empty variable counts as unset.
+    pub fn cluster_variables(&self) -> Vec<(&'static str, OsString)> {
+        let config = self.config.as_ref().map(|path| std::path::absolute(path).unwrap_or_else(|_| path.clone()));
+        let all =
+            [("IOS_CONFIG", config.unwrap_or_default().into()), ("IOS_ENDPOINTS", self.endpoints.join(",").into())];
+        let set = variables();
+        if all.iter().any(|(name, _)| set.iter().any(|it| it == name)) { all.into() } else { Vec::new() }
+    }
+}
+
+/// Names of all non-empty environment variables that begin with [`PREFIX`].
+pub fn variables() -> Vec<String> {
+    let set = std::env::vars_os().filter(|(_, value)| !value.is_empty());
+    set.filter_map(|(name, _)| name.into_string().ok()).filter(|name| name.starts_with(PREFIX)).collect()
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+pub enum Format {
+    /// Columns with a heading
+    Table,
+    /// A table with more columns, for `ios status`
+    Wide,
+    /// One JSON value
+    Json,
+    /// Plain lines, as in the interactive client
+    Simple,
+}
+
+/// Options that select a member and its data directory.
+#[derive(Args, Clone, Debug)]
+pub struct MemberArguments {
+    /// Id of the member. Required if the configuration lists several
+    #[arg(long, value_name = "N", value_parser = node)]
+    pub id: Option<NodeId>,
+    /// Data directory of the member [default: ./ios-data-N]
+    #[arg(long, value_name = "DIR", env = "IOS_DATA")]
+    pub data: Option<PathBuf>,
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct Serve {
+    #[command(flatten)]
+    pub member: MemberArguments,
+    /// Format the data directory first if it is missing or empty. Only for members of a new cluster, and not with
+    /// `replace = "auto"`
+    #[arg(long)]
+    pub init: bool,
+    /// Join the running cluster of the member with this client address, as a new member or in place of a lost disk.
+    /// This formats the data directory if it is missing or empty
+    #[arg(long, value_name = "HOST:PORT", value_parser = address, conflicts_with = "init")]
+    pub join: Option<String>,
+    /// Give the vote of the lost disk to this one as soon as it is up to date
+    #[arg(long, requires = "join")]
+    pub replace: bool,
+    /// Listen for other members on this address. They still connect to the one in the configuration
+    #[arg(long, value_name = "HOST:PORT", env = "IOS_LISTEN_PEER", value_parser = address)]
+    pub listen_peer: Option<String>,
+    /// Listen for clients on this address. They still learn the one in the configuration
+    #[arg(long, value_name = "HOST:PORT", env = "IOS_LISTEN_CLIENT", value_parser = address)]
+    pub listen_client: Option<String>,
+    /// Serve HTTP on this address: metrics, health, keys and values
+    #[arg(long, visible_alias = "listen-http", value_name = "HOST:PORT", env = "IOS_HTTP", value_parser = address)]
+    pub http: Option<String>,
+    /// Serve clients of etcd v3 on this address
+    #[arg(long, visible_alias = "listen-etcd", value_name = "HOST:PORT", env = "IOS_ETCD", value_parser = address)]
+    pub etcd: Option<String>,
+    /// Stop cleanly when standard input ends, for example when the parent process dies
+    #[arg(long)]
+    pub until_eof: bool,
+}
+
+pub fn address(text: &str) -> Result<String, String> {
+    check_address(text).map(|()| text.to_owned())
+}
+
+/// Parses a member's id, or its name as all commands print it: `3` or `n3`.
+pub fn node(text: &str) -> Result<NodeId, String> {
+    match text.strip_prefix('n').unwrap_or(text).parse() {
+        Ok(id) if id < NodeId::LIMIT => Ok(NodeId(id)),
+        _ => Err(format!("a member id is a number from 0 to {}, or a name such as n2", NodeId::LIMIT - 1)),
+    }
+}
+
+fn read_mode(text: &str) -> Result<ReadMode, String> {
+    // The letters are those of `etcdctl get --consistency`: linearizable and serializable.
+    match text {
+        "leader" | "l" => Ok(ReadMode::Leader),
+        "participant" => Ok(ReadMode::Participant),
+        "stale" | "s" => Ok(ReadMode::Stale),
+        _ => Err("choose leader, participant or stale".to_owned()),
+    }
+}
+
+/// Parses a duration, which may be zero. A number alone counts seconds.
+pub fn span_or_zero(text: &str) -> Result<Span, String> {
+    units::duration_or_seconds(text).map_err(|error| error.to_string())
+}
+
+/// Like [`span_or_zero`], but zero is an error.
+pub fn span(text: &str) -> Result<Span, String> {
+    match span_or_zero(text)? {
+        Span::ZERO => Err("must be longer than zero".to_owned()),
+        span => Ok(span),
+    }
+}
+
+/// Parses the time to live of a lease. The store would change one that is out of its bounds in silence.
+pub fn ttl(text: &str) -> Result<Span, String> {
+    Some(span(text)?)
+        .filter(|ttl| (TTL_MIN..=TTL_MAX).contains(ttl))
+        .ok_or(format!("must be from {TTL_MIN} to 100 years"))
+}
+
+/// Parses an option that counts whole units of time, such as `--seconds`. It takes a duration too.
+pub fn count_of<const MIN: u32, const MAX: u32>(unit: Span, text: &str) -> Result<u32, String> {
+    let span = text.parse().map(|count| unit.times(count)).or_else(|_| units::duration(text));
+    let span = span.map_err(|error| error.to_string())?;
+    let count = u32::try_from(span.0 / unit.0).ok().filter(|count| (MIN..=MAX).contains(count));
+    let (min, max) = (unit.times(MIN.into()), unit.times(MAX.into()));
+    count.filter(|_| span.0.is_multiple_of(unit.0)).ok_or(format!("must be from {min} to {max}, in steps of {unit}"))
+}
+
+pub fn seconds<const MAX: u32>(text: &str) -> Result<u32, String> {
+    count_of::<1, MAX>(Span::secs(1), text)
+}
+
+/// Parses a size, such as `4096` or `4KiB`.
+pub fn size<const MIN: u32, const MAX: u32>(text: &str) -> Result<u32, String> {
+    let bytes = units::size(text).map_err(|error| error.to_string())?;
+    let bytes = u32::try_from(bytes).ok().filter(|bytes| (MIN..=MAX).contains(bytes));
+    bytes.ok_or_else(|| format!("must be from {MIN} to {MAX} bytes"))
+}

@@ -1,0 +1,118 @@
+//! The shell commands that start and stop a member.
+//!
+//! `ios dev` prints them. Each member also sends its own to the others, so that `ios doctor` can print the command that
+//! restarts a member that is down.
+
+use crate::{
+    config::{self, Listen},
+    shell_commands::{absolute_text, machine, program, quoted},
+};
+use iosdb_core::{ids::NodeId, message::Launch};
+use std::{env, fs, path::Path};
+
+/// The arguments of `ios serve` that a restart needs. `--init` is not among them: it is for the first start only.
+#[derive(Clone, Copy, Debug)]
+pub struct ServeCommand<'a> {
+    pub id: NodeId,
+    /// None for the built-in configuration.
+    pub config: Option<&'a Path>,
+    pub data: &'a Path,
+    /// Addresses given on the command line.
+    pub listen: &'a Listen,
+    /// The value of `--log`.
+    pub log: Option<&'a str>,
+}
+
+impl ServeCommand<'_> {
+    /// The command line with absolute paths. None if a path or a setting has unprintable characters.
+    pub fn text(&self) -> Option<String> {
+        let mut words = Vec::new();
+        for (name, value) in config::lasting_variables() {
+            words.push(format!("{name}={}", quoted(&value)));
+        }
+        words.push(quoted(&program()));
+        words.push(format!("serve --id {}", self.id.0));
+        if let Some(config) = self.config {
+            words.push(format!("--config {}", quoted(&absolute_text(config)?)));
+        }
+        words.push(format!("--data {}", quoted(&absolute_text(self.data)?)));
+        let Listen { peer, client, http, etcd } = self.listen;
+        let flags = [("--listen-peer", peer), ("--listen-client", client), ("--http", http), ("--etcd", etcd)];
+        for (flag, address) in flags {
+            words.extend(address.as_ref().map(|address| format!("{flag} {}", quoted(address))));
+        }
+        // `info` is the default.
+        words.extend(self.log.filter(|log| *log != "info").map(|log| format!("--log {}", quoted(log))));
+        Some(words.join(" ")).filter(|command| !command.contains(char::is_control))
+    }
+
+    /// The command that formats the data directory for a new cluster.
+    pub fn init_text(&self) -> String {
+        let path = |path: &Path| quoted(&absolute_text(path).unwrap_or_else(|| path.display().to_string()));
+        let config = self.config.map_or(String::new(), |config| format!(" --config {}", path(config)));
+        format!("{} init --id {}{config} --data {}", quoted(&program()), self.id.0, path(self.data))
+    }
+
+    /// The description of this process that is sent to other members. `client` is its address for clients.
+    pub fn describe(&self, client: Option<&String>) -> Option<Launch> {
+        let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+        let is_main_process = match env::var_os("SYSTEMD_EXEC_PID") {
+            Some(pid) => pid == *std::process::id().to_string(),
+            // Before version 248 of systemd.
+            None => std::os::unix::process::parent_id() == 1,
+        };
+        let service = service(&groups, is_main_process).filter(|_| env::var_os("INVOCATION_ID").is_some());
+        let (start, stop) = match service {
+            Some((systemctl, unit)) => (format!("{systemctl} restart {unit}"), format!("{systemctl} stop {unit}")),
+            None => (self.text()?, format!("kill {}", std::process::id())),
+        };
+        let launch = Launch {
+            machine: machine(),
+            start,
+            stop,
+            config: self.config.map_or(Some(String::new()), absolute_text)?,
+            data: absolute_text(self.data)?,
+            client: client.cloned().unwrap_or_default(),
+        };
+        Some(launch).filter(Launch::is_printable)
+    }
+}
+
+/// The systemd service that runs this member, from the text of `/proc/self/cgroup`, and the command that controls it.
+/// A terminal or a CI runner may be a service too. So behind a wrapper, only a service named after Ios counts.
+fn service(groups: &str, is_main_process: bool) -> Option<(&'static str, &str)> {
+    let (above, unit) =
+        groups.lines().filter_map(|line| line.rsplit_once('/')).find(|it| it.1.ends_with(".service"))?;
+    let is_named = unit.split(['-', '_', '@', '.']).any(|word| word == "ios");
+    let systemctl = if above.contains("/user@") { "systemctl --user" } else { "systemctl" };
+    ((is_main_process || is_named) && quoted(unit) == unit).then_some((systemctl, unit))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_command_can_be_pasted_into_a_shell() {
+        let data = Path::new("/data/it's n0");
+        let (config, listen) = (Some(Path::new("ios.toml")), Listen::default());
+        let start = ServeCommand { id: NodeId(3), config, data, listen: &listen, log: Some("debug") };
+        let command = start.text().unwrap();
+        let here = env::current_dir().unwrap();
+        let config = quoted(here.join("ios.toml").to_str().unwrap());
+        let expected = format!(r" serve --id 3 --config {config} --data '/data/it'\''s n0' --log debug");
+        assert!(command.ends_with(&expected), "{command}");
+        assert_eq!(ServeCommand { data: Path::new("two\nlines"), ..start }.text(), None);
+    }
+
+    #[test]
+    fn a_systemd_service_is_distinguished_from_a_login_session() {
+        assert_eq!(service("0::/system.slice/store.service\n", true), Some(("systemctl", "store.service")));
+        let wrapped = service("0::/system.slice/system-ios.slice/ios@0.service\n", false);
+        assert_eq!(wrapped, Some(("systemctl", "ios@0.service")));
+        let of_user = service("0::/user.slice/user-7.slice/user@7.service/app.slice/ios.service\n", true);
+        assert_eq!(of_user, Some(("systemctl --user", "ios.service")));
+        assert_eq!(service("0::/system.slice/gitlab-runner.service\n", false), None);
+        assert_eq!(service("0::/user.slice/user-0.slice/session-3.scope\n", true), None);
+    }
+}
