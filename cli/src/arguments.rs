@@ -5,7 +5,6 @@ pub mod spellings;
 use crate::{
     backup::arguments::{Backup, Restore},
     bench::arguments::Bench,
-    chaos::arguments::Chaos,
     children::InternalCommand,
     claims::arguments::ClaimCommand,
     cluster::Cluster,
@@ -13,14 +12,12 @@ use crate::{
     dev::Dev,
     kv_commands::arguments::KvCommand,
     member::MemberCommand,
-    options::{Format, GLOBAL, Global, MemberArguments, PREFIX, Serve, node, span, variables},
+    options::{Format, GLOBAL, Global, MemberArguments, PREFIX, Serve, node, span, variables, without_empty_variable},
     output,
     quorum::Quorum,
     recover::arguments::Recover,
 };
-use clap::{
-    Arg, ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand, error::ErrorKind, parser::ValueSource,
-};
+use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand, error::ErrorKind, parser::ValueSource};
 use clap_complete::Shell;
 use iosdb_core::{ids::NodeId, spelling::nearest, time::Span};
 use std::{ffi::OsString, path::PathBuf};
@@ -146,12 +143,6 @@ fn misspelt(variables: &[String], command: &clap::Command) -> Option<String> {
     })
 }
 
-/// Treats an empty environment variable as unset: scripts often pass on variables that may be missing.
-fn without_empty_variable(argument: Arg) -> Arg {
-    let is_empty = |name| std::env::var_os(name).is_some_and(|value| value.is_empty());
-    if argument.get_env().is_some_and(is_empty) { argument.env(None) } else { argument }
-}
-
 #[derive(Subcommand, Debug)]
 pub enum Command {
     /// Format a data directory for one member of a new cluster
@@ -164,10 +155,6 @@ pub enum Command {
     /// Run a whole cluster on this machine
     #[command(before_help = "Examples:\n  ios dev -n 3\n  ios dev -n 5 --base-port 9000 --data ./cluster")]
     Dev(Dev),
-    /// Run a cluster on this machine, inject faults, and check that its clients saw consistent answers
-    #[command(before_help = "Examples:\n  ios chaos\n  ios chaos -n 5 --for 5m --seed 7\n  \
-                             ios chaos --cycles 1 --faults kill,partition,disk-error --dir ./chaos")]
-    Chaos(Chaos),
     /// Open the interactive client
     ///
     /// On a terminal, `help` lists the commands, and Tab completes commands and keys. In a pipe, each line is one

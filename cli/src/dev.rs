@@ -16,14 +16,12 @@ use clap::Args;
 use iosdb_client::ask_status;
 use iosdb_core::{ids::NodeId, time::Span};
 use iosdb_server::directory::{Directory, DirectoryError, Owner};
-use signal_hook::consts::{SIGUSR1, SIGUSR2};
 use std::{
     fs,
     net::{Ipv4Addr, SocketAddr, TcpListener},
     path::{Path, PathBuf},
     process::Child,
     sync::{
-        Arc,
         atomic::{AtomicBool, Ordering},
         mpsc::{RecvTimeoutError, channel},
     },
@@ -147,7 +145,7 @@ pub fn run(global: &Global, dev: &Dev) -> Result<Exit, Failure> {
     cluster.check_ports(dev.data.is_some())?;
     cluster.choose_etcd_ports();
     // Before there is anything to clean up.
-    let stop = watch_signals()?;
+    let stop = signals::stop_flag()?;
     let root = match &dev.data {
         Some(data) => {
             // Its members would refuse to start. A new directory belongs to root, and so do theirs in it.
@@ -369,16 +367,6 @@ fn announce(cluster: &Cluster, members: &Members, config: &Path) -> Result<(), F
 
 fn etcd_endpoints(cluster: &Cluster) -> String {
     cluster.etcd_ports.iter().map(|port| format!("127.0.0.1:{port}")).collect::<Vec<_>>().join(",")
-}
-
-/// A flag that becomes true at the first signal to stop, or at SIGHUP. SIGUSR1 and SIGUSR2 have no effect.
-pub fn watch_signals() -> Result<Arc<AtomicBool>, Failure> {
-    let stop = Arc::new(AtomicBool::new(false));
-    let stopped = stop.clone();
-    signals::handle(&[signals::STOP, signals::RELOAD].concat(), move |signal| {
-        stopped.fetch_or(!matches!(signal, SIGUSR1 | SIGUSR2), Ordering::Release);
-    })?;
-    Ok(stop)
 }
 
 /// The leader, if a running member knows one.

@@ -1,4 +1,4 @@
-//! Starts members as child processes, for `ios dev`, `ios chaos` and `ios bench`.
+//! Starts members as child processes, for `ios dev`, `ios-chaos` and `ios bench`.
 //!
 //! A child stops when its parent ends, even by a crash: its standard input is a pipe from the parent, and `ios serve
 //! --until-eof` stops at its end.

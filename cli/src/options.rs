@@ -1,6 +1,6 @@
 //! The options that several commands share, and the parsers of their values.
 
-use clap::{Args, ValueEnum};
+use clap::{Arg, Args, ValueEnum};
 use iosdb_core::{
     ids::NodeId,
     message::{ReadMode, check_address},
@@ -64,6 +64,12 @@ impl Global {
 pub fn variables() -> Vec<String> {
     let set = std::env::vars_os().filter(|(_, value)| !value.is_empty());
     set.filter_map(|(name, _)| name.into_string().ok()).filter(|name| name.starts_with(PREFIX)).collect()
+}
+
+/// Treats an empty environment variable as unset: scripts often pass on variables that may be missing.
+pub fn without_empty_variable(argument: Arg) -> Arg {
+    let is_empty = |name| std::env::var_os(name).is_some_and(|value| value.is_empty());
+    if argument.get_env().is_some_and(is_empty) { argument.env(None) } else { argument }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]

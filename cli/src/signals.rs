@@ -12,7 +12,10 @@ use signal_hook::{
 use std::{
     fs::{self, File},
     process,
-    sync::LazyLock,
+    sync::{
+        Arc, LazyLock,
+        atomic::{AtomicBool, Ordering},
+    },
     thread,
 };
 
@@ -77,4 +80,14 @@ pub fn stop_service_with(stop: fn(i32)) -> Result<(), Failure> {
 /// Lets a write beyond `ulimit -f` fail with an error. Unhandled, SIGXFSZ kills the process before it can clean up.
 pub fn survive_file_size_limit() -> Result<(), Failure> {
     handle(&[SIGXFSZ], drop)
+}
+
+/// A flag that becomes true at the first signal to stop, or at SIGHUP. SIGUSR1 and SIGUSR2 have no effect.
+pub fn stop_flag() -> Result<Arc<AtomicBool>, Failure> {
+    let stop = Arc::new(AtomicBool::new(false));
+    let stopped = stop.clone();
+    handle(&[STOP, RELOAD].concat(), move |signal| {
+        stopped.fetch_or(!matches!(signal, SIGUSR1 | SIGUSR2), Ordering::Release);
+    })?;
+    Ok(stop)
 }

@@ -96,6 +96,10 @@ const ADVICE: &[(&str, &str)] = &[
     ("config get|set", "use ios config show for a file, and ios cluster show or ios cluster set for the cluster"),
     ("cluster info|nodes", "use ios status, or ios member ls"),
     ("shutdown", "a member stops cleanly on SIGTERM, for example by systemctl stop ios"),
+    // Of the program for stress tests.
+    ("chaos", "that is the program ios-chaos: cargo run --release -p iosdb-chaos -- --help"),
+    ("bench abuse", "that is ios-chaos abuse: cargo run --release -p iosdb-chaos -- abuse"),
+    ("bench overload", "that is ios-chaos overload: cargo run --release -p iosdb-chaos -- overload"),
 ];
 
 /// Commands, one of their options in `etcdctl`, and the same in Ios. Without one, Ios does that anyway.

@@ -60,7 +60,6 @@ fn every_duration_and_size_takes_units() {
         ("ios bench disk --size 4KiB", "ios bench disk --size 4096"),
         ("ios bench run --value-size 1kB --seconds 1m", "ios bench run --value-size 1000 --seconds 60"),
         ("ios bench run --interval 2s --warm-up 0", "ios bench run --interval 2000 --warm-up 0s"),
-        ("ios bench overload --value-size 1MB --seconds 9s", "ios bench overload --value-size 1000000 --seconds 9"),
     ] {
         assert_same(line, plain);
     }

@@ -1,6 +1,5 @@
 //! The commands of `ios bench` and their options.
 
-use super::{abuse::BenchAbuse, overload::BenchOverload};
 use crate::options::{count_of, seconds, size, span_or_zero};
 use clap::{Args, Subcommand};
 use iosdb_core::time::Span;
@@ -27,20 +26,6 @@ pub enum Bench {
     #[command(before_help = "Examples:\n  ios bench sweep --clients-min 1 --clients-max 201 --clients-step 50\n  \
                              ios bench sweep --seconds 3 --csv results --endpoints 10.0.0.1:8080")]
     Sweep(BenchSweep),
-    /// Measure how much misbehaving clients of one member slow down all others
-    ///
-    /// They hold idle connections, send garbage, or do not read their answers. The exit code is 8 if the slowdown is
-    /// too high.
-    #[command(before_help = "Examples:\n  ios bench abuse\n  ios bench abuse --idle 1000 --garbage 100 --turns 1\n  \
-                             ios bench abuse --deaf 0 --rate 5000 --endpoints 10.0.0.1:8080,10.0.0.2:8080")]
-    Abuse(BenchAbuse),
-    /// Measure a temporary cluster at 0.5 to 10 times the capacity of a narrow link or a slow disk
-    ///
-    /// Each write has the deadline of --timeout. The exit code is 8 if goodput falls, refreshes of a lease are slow,
-    /// the load causes an election, or outcomes are unknown or wrong.
-    #[command(before_help = "Examples:\n  ios bench overload --plot overload.svg\n  \
-                             ios bench overload --bottleneck disk --mbits 40 --timeout 2s")]
-    Overload(BenchOverload),
 }
 
 #[derive(Args, Clone, Debug)]

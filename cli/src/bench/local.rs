@@ -83,7 +83,7 @@ fn file(nodes: u8) -> Result<ClusterFile, Failure> {
 
 /// Different free addresses on the loopback interface. All ports are bound before the first one is released, so that
 /// none is returned twice.
-pub(super) fn free_addresses(count: usize) -> Result<Vec<String>, Failure> {
+pub fn free_addresses(count: usize) -> Result<Vec<String>, Failure> {
     let failed = |error| Failure::system("find a free port", error);
     let listeners: Vec<TcpListener> =
         (0..count).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<_, _>>().map_err(failed)?;

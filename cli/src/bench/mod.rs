@@ -5,8 +5,6 @@
 //! | `disk`, `put` | synced writes; single puts, compared with synced writes | [`probe`] |
 //! | `run` | many clients at once, in a closed or an open loop | [`load`] |
 //! | `sweep` | the same for several numbers of clients | this one |
-//! | `abuse` | the effect of badly behaved clients on other clients | [`abuse`](mod@abuse) |
-//! | `overload` | goodput and latency beyond the capacity of links or disks | [`overload`](mod@overload) |
 //!
 //! If the command line names no cluster, a temporary one is started in this process ([`local`]). The results of a run
 //! ([`measurement`]) are printed ([`report`]) and optionally appended to CSV files ([`csv`]). Failed requests are
@@ -14,21 +12,17 @@
 
 pub mod arguments;
 mod probe;
-mod workload;
-mod load;
+pub mod workload;
+pub mod load;
 mod beside;
-mod schedule;
-mod measurement;
-mod cpu;
-mod report;
+pub mod schedule;
+pub mod measurement;
+pub mod cpu;
+pub mod report;
 mod csv;
-mod local;
-mod memory;
-pub mod abuse;
-pub mod overload;
+pub mod local;
+pub mod memory;
 
-pub use abuse::abuse;
-pub use overload::overload;
 pub use probe::{disk, put};
 
 use crate::{

@@ -6,7 +6,6 @@ mod doctor_advice;
 mod backup;
 mod bad_input;
 mod bench;
-mod chaos;
 mod children;
 mod claims;
 mod conditions;

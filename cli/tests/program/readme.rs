@@ -51,8 +51,7 @@ fn ios(directory: &Path, arguments: &str) -> Command {
 /// Runs the transcript with the process id and ports of this test's cluster in place of those in the README.
 #[test]
 fn the_transcript_of_the_readme_is_real() {
-    let start =
-        lines(README, "sh").into_iter().find_map(|line| line.strip_prefix("cargo run --release -p iosdb -- dev "));
+    let start = lines(README, "sh").into_iter().find_map(|line| line.strip_prefix("cargo run --release -- dev "));
     let dev = Dev::start(&start.expect("the README starts a cluster").split_whitespace().collect::<Vec<_>>());
     let root = tempfile::tempdir().unwrap();
     fs::create_dir_all(root.path().join("target/release")).unwrap();

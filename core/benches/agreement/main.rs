@@ -1,5 +1,5 @@
 //! Benchmark of the core: how many requests per second three nodes in one thread commit, without disk and network. Run
-//! it with `cargo bench --bench agreement`.
+//! it with `cargo bench --workspace --bench agreement`.
 //!
 //! It measures two things, each with batches of 1 and of 16 requests: the replica alone (proposing, replication,
 //! commit) with 16-byte requests, and the whole node (sessions, key-value store, replies) with 64-byte puts. Each
@@ -16,7 +16,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const RUNS: usize = 5;
 
-/// Usage: `cargo bench --bench agreement [-- replica|replica-1|replica-16|node|node-1|node-16 ...]`
+/// Usage: `cargo bench --workspace --bench agreement [-- replica|replica-1|replica-16|node|node-1|node-16 ...]`
 fn main() {
     let wanted: Vec<String> = std::env::args().skip(1).filter(|arg| !arg.starts_with('-')).collect();
     let is_wanted = |what: &str, batch: usize| {

@@ -1,4 +1,4 @@
-//! Benchmark of the checker: `cargo bench --bench checker [-- DIR] [--against TSV]`.
+//! Benchmark of the checker: `cargo bench --workspace --bench checker [-- DIR] [--against TSV]`.
 //!
 //! It takes the histories of a directory, or generates a few. For each, it prints two median times. The first is that
 //! of the search for an order of the operations. The second also includes the proof: the order is replayed, or a small

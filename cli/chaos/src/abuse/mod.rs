@@ -1,0 +1,297 @@
+//! `ios-chaos abuse`: measures how much many badly behaved clients of the leader slow down other clients.
+//!
+//! An open-loop load measures latency alternately without and with the abusive clients, so that other load on the
+//! machine affects both alike. The result is good if the 99th percentile does not grow too much (the median of all
+//! turns), if idle connections stay open and others are closed, and if the memory of the member grows by no more than
+//! [`ClientLimits::cost`].
+
+mod processes;
+mod clients;
+
+use clap::Args;
+use clients::{AbusiveClients, ClientCounts, LARGE, LARGE_KEY, Observed, Targets};
+use iosdb::{
+    bench::{
+        cpu::Servers,
+        load::{self, Plan},
+        local::{LocalCluster, TempDir},
+        measurement::Measurement,
+        memory,
+        report::{times_json, times_table},
+        workload::{Length, Workload},
+    },
+    connection::{self, Connection, client_options, resolve},
+    exit::{Exit, Failure},
+    options::{Format, Global},
+    output::{data, line},
+};
+use iosdb_client::{ask_status, find_cluster};
+use iosdb_core::{service::Access, time::Span};
+use iosdb_server::server::{ClientLimits, raise_file_limit};
+use iosdb_store::{Operation, request::encode};
+use processes::ProcessCluster;
+use serde_json::{Value, json};
+use std::{net::SocketAddr, path::PathBuf};
+
+/// Open files of this process besides the abusive connections.
+const OTHER_FILES: usize = 256;
+/// Time limit for the status of a member.
+const ASK_WITHIN: Span = Span::millis(500);
+/// Time limit for the first leader of a new cluster.
+const FOUNDED_WITHIN: Span = Span::secs(30);
+/// Memory that a member may need for a connection of a client of etcd, besides unread replies.
+const ETCD_BYTES: usize = 64 << 10;
+/// The same for a reply that is never read: the allocator rounds its length up, and a part waits for the socket.
+const UNREAD_BYTES: usize = LARGE + LARGE / 2;
+const WARM_UP: Span = Span::millis(500);
+
+#[derive(Args, Clone, Debug)]
+pub struct BenchAbuse {
+    /// Number of connections that send one request and then stay silent
+    #[arg(long, value_name = "N", default_value_t = 10_000)]
+    #[arg(value_parser = clap::value_parser!(u32).range(0..=1_000_000))]
+    pub idle: u32,
+    /// Number of connections that send garbage once per second, and reconnect when they are closed
+    #[arg(long, value_name = "N", default_value_t = 1000, value_parser = clap::value_parser!(u32).range(0..=100_000))]
+    pub garbage: u32,
+    /// Number of connections that request 100 MiB per second and never read the answers
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(0..=1000))]
+    pub deaf: u32,
+    /// Number of connections to the port for clients of etcd. A third each sends garbage, stops during the handshake of
+    /// HTTP/2, and never reads a reply. Only the temporary cluster gets them
+    #[arg(long, value_name = "N", default_value_t = 1000, value_parser = clap::value_parser!(u32).range(0..=1900))]
+    pub etcd: u32,
+    /// Requests per second of the other clients, whose latency is measured
+    #[arg(long, value_name = "PER_SECOND", default_value_t = 1000)]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
+    pub rate: u64,
+    /// Number of measurements, each without and then with the abusive connections
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=1000))]
+    pub turns: u32,
+    /// Seconds of each measurement
+    #[arg(long, value_name = "S", default_value_t = 5, value_parser = iosdb::options::seconds::<3600>)]
+    pub seconds: u32,
+    /// Highest accepted ratio of the 99th percentiles with and without the abusive connections
+    #[arg(long, value_name = "TIMES", default_value_t = 2.0)]
+    pub at_most: f64,
+    /// Number of members of the temporary cluster, which is started if no other cluster is named
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=10))]
+    pub nodes: u8,
+    /// Directory for the data of the temporary cluster; a subdirectory is created and removed
+    #[arg(long, value_name = "DIR", default_value = ".")]
+    pub data: PathBuf,
+}
+
+/// Runs the benchmark. The exit code is [`Exit::Unhealthy`] if a limit was exceeded.
+pub fn abuse(global: &Global, bench: &BenchAbuse) -> Result<Exit, Failure> {
+    let is_local = LocalCluster::is_wanted(global);
+    let size = ClientCounts {
+        idle: bench.idle as usize,
+        garbage: bench.garbage as usize,
+        deaf: bench.deaf as usize,
+        etcd: if is_local { bench.etcd as usize } else { 0 },
+    };
+    let wanted = (size.all() + OTHER_FILES) as u64;
+    if let Some(most) = raise_file_limit(wanted).filter(|most| *most < wanted) {
+        let message = format!(
+            "{} connections need {wanted} open files, but the system allows {most}: use fewer connections, or raise \
+             the hard limit (ulimit -Hn)",
+            size.all()
+        );
+        return Err(Failure::new(Exit::Usage, message));
+    }
+    if !is_local {
+        let endpoints = connection::endpoints(global)?;
+        connection::check_ports(&endpoints)?;
+        return on_cluster(global, bench, size, &endpoints, &[], || Ok(()));
+    }
+    let directory = TempDir::create(&bench.data)?;
+    let mut cluster = ProcessCluster::start(bench.nodes, &directory)?;
+    let (endpoints, etcd) = (cluster.endpoints.clone(), cluster.etcd.clone());
+    on_cluster(global, bench, size, &endpoints, &etcd, || cluster.check())
+}
+
+/// `etcd` has the addresses for clients of etcd in the order of the endpoints, or none. `check` fails if a member of a
+/// temporary cluster has exited.
+fn on_cluster(
+    global: &Global,
+    bench: &BenchAbuse,
+    size: ClientCounts,
+    endpoints: &[String],
+    etcd: &[String],
+    mut check: impl FnMut() -> Result<(), Failure>,
+) -> Result<Exit, Failure> {
+    let global = Global { endpoints: endpoints.to_vec(), ..global.clone() };
+    write_large(&global).or_else(|failure| check().and(Err(failure)))?;
+    let client = leader(endpoints)?;
+    let place = endpoints.iter().position(|endpoint| *endpoint == client.to_string());
+    let etcd = place.and_then(|place| etcd.get(place)).map_or(Ok(client), |address| resolve(address))?;
+    let targets = Targets { client, etcd };
+    let servers = Servers::find(endpoints);
+    let plan = plan(&global, bench);
+    let mut baseline = None;
+    let (mut turns, mut observed) = (Vec::new(), Vec::new());
+    for _ in 0..bench.turns {
+        let without = load::run(&plan, &servers, None, &mut |_, _| {})?;
+        if let Servers::Processes { pids, .. } = &servers {
+            baseline.get_or_insert_with(|| memory::take_baseline(pids));
+        }
+        let abusive = AbusiveClients::connect(targets, size)
+            .map_err(|error| Failure::system("connect the abusive clients", error))?;
+        let with = load::run(&plan, &servers, None, &mut |_, _| {});
+        observed.push(abusive.disconnect());
+        check()?;
+        turns.push((without, with?));
+    }
+    let growth = baseline.map(|baseline| baseline.growth()).unwrap_or_default();
+    let report = AbuseReport { size, turns, observed, growth, at_most: bench.at_most };
+    report.print(&global)?;
+    match report.objections() {
+        objections if objections.is_empty() => Ok(Exit::Ok),
+        objections => Err(Failure::new(Exit::Unhealthy, objections.join("; "))),
+    }
+}
+
+/// Waits for a leader and writes the large value that `deaf` connections request.
+fn write_large(global: &Global) -> Result<(), Failure> {
+    let put = encode(&[Operation::put(LARGE_KEY, &vec![b'x'; LARGE])]).expect("it is within the limits");
+    let mut connection = Connection::open(&Global { timeout: global.timeout.max(FOUNDED_WITHIN), ..global.clone() })?;
+    connection.ask(Access::Write, put)?;
+    connection.close();
+    Ok(())
+}
+
+fn leader(endpoints: &[String]) -> Result<SocketAddr, Failure> {
+    let addresses: Vec<SocketAddr> = endpoints.iter().map(|text| resolve(text)).collect::<Result<_, _>>()?;
+    let cluster = find_cluster(endpoints, ASK_WITHIN.times(endpoints.len() as u64));
+    let cluster = cluster.map_err(|why| Failure::new(Exit::Unreachable, why.to_string()))?;
+    let leads = |address: &SocketAddr| {
+        let status = ask_status(*address, ASK_WITHIN);
+        status.is_ok_and(|status| status.leader == Some(status.node) && status.cluster == Some(cluster))
+    };
+    let leader = addresses.into_iter().find(leads);
+    leader.ok_or_else(|| {
+        Failure::new(Exit::Unreachable, "no endpoint belongs to the leader; name the endpoints of all members")
+    })
+}
+
+fn plan(global: &Global, bench: &BenchAbuse) -> Plan {
+    let length = Length::Time(Span::secs(u64::from(bench.seconds)));
+    Plan {
+        clients: 256,
+        connections: 4,
+        workload: Workload { length, ..Workload::default() },
+        rate: Some(bench.rate),
+        warm_up: WARM_UP,
+        read: global.read.unwrap_or_default(),
+        timeout: global.timeout,
+        endpoints: global.endpoints.clone(),
+        client: client_options(global),
+    }
+}
+
+struct AbuseReport {
+    size: ClientCounts,
+    /// The measurements without and with the abusive clients.
+    turns: Vec<(Measurement, Measurement)>,
+    observed: Vec<Observed>,
+    /// The memory growth of each member in bytes, in ascending order.
+    growth: Vec<u64>,
+    at_most: f64,
+}
+
+impl AbuseReport {
+    /// The ratio of the 99th percentiles with and without the abusive clients: the median of all turns.
+    fn times(&self) -> f64 {
+        let p99 = |measured: &Measurement| measured.puts.value_at_quantile(0.99).max(1) as f64;
+        let mut times: Vec<f64> = self.turns.iter().map(|(without, with)| p99(with) / p99(without)).collect();
+        times.sort_by(f64::total_cmp);
+        times[times.len() / 2]
+    }
+
+    /// The memory growth in bytes that the abusive clients caused, if known. The other load makes all members grow
+    /// alike, so with several members the smallest growth is subtracted.
+    fn memory(&self) -> Option<u64> {
+        match &self.growth[..] {
+            [] => None,
+            [only] => Some(*only),
+            [least, .., most] => Some(most - least),
+        }
+    }
+
+    fn memory_at_most(&self) -> u64 {
+        let ClientCounts { idle, garbage, deaf, etcd } = self.size;
+        let by_etcd = etcd * ETCD_BYTES + etcd.div_ceil(3) * UNREAD_BYTES;
+        (ClientLimits::default().cost(idle, garbage, deaf) + by_etcd) as u64
+    }
+
+    fn observed(&self) -> Observed {
+        Observed {
+            idle_held: self.observed.iter().map(|observed| observed.idle_held).min().unwrap_or(0),
+            garbage_closed: self.observed.iter().map(|observed| observed.garbage_closed).sum(),
+            etcd_garbage_closed: self.observed.iter().map(|observed| observed.etcd_garbage_closed).sum(),
+            handshakes_closed: self.observed.iter().map(|observed| observed.handshakes_closed).sum(),
+        }
+    }
+
+    /// A sentence for each exceeded limit.
+    fn objections(&self) -> Vec<String> {
+        let (size, observed) = (self.size, self.observed());
+        let failed: u64 = self.turns.iter().map(|(_, with)| with.not_done.count + with.unknown.count).sum();
+        let rules = [
+            (self.times() <= self.at_most, "abusive clients slow down other clients too much"),
+            (failed == 0, "requests of other clients failed"),
+            (observed.idle_held == size.idle, "idle connections were closed"),
+            (size.garbage == 0 || observed.garbage_closed > 0, "no connection was closed for sending garbage"),
+            (size.etcd == 0 || observed.etcd_garbage_closed > 0, "no client of etcd was closed for sending garbage"),
+            (self.memory().is_none_or(|bytes| bytes <= self.memory_at_most()), "a member used too much memory"),
+        ];
+        rules.into_iter().filter(|(holds, _)| !holds).map(|(_, what)| what.to_owned()).collect()
+    }
+
+    fn print(&self, global: &Global) -> Result<(), Failure> {
+        if global.output == Some(Format::Json) {
+            return line(self.json());
+        }
+        let rows = self
+            .turns
+            .iter()
+            .flat_map(|(without, with)| [("without", &without.puts), ("with abusive clients", &with.puts)]);
+        let mut text = times_table(&rows.collect::<Vec<_>>());
+        let Observed { idle_held, garbage_closed, etcd_garbage_closed, handshakes_closed } = self.observed();
+        let mib = |bytes: u64| bytes >> 20;
+        let memory = self.memory().map_or("not known".to_owned(), |bytes| format!("{} MiB", mib(bytes)));
+        text.push_str(&format!(
+            "p99 with abusive clients: {:.2} times as long (limit: {} times)\n\
+             idle connections still open: {idle_held} of {}\n\
+             connections closed for sending garbage: {garbage_closed}, and {etcd_garbage_closed} of clients of etcd\n\
+             connections closed because their handshake did not end: {handshakes_closed}\n\
+             memory used by abusive clients: {memory} (limit: {} MiB)\n",
+            self.times(),
+            self.at_most,
+            self.size.idle,
+            mib(self.memory_at_most()),
+        ));
+        data(text.as_bytes())
+    }
+
+    fn json(&self) -> Value {
+        let turn = |(without, with): &(Measurement, Measurement)| {
+            let [without, with] = [without, with].map(|measured| times_json("put", &measured.puts));
+            json!({"without": without, "with": with})
+        };
+        let observed = self.observed();
+        json!({
+            "turns": self.turns.iter().map(turn).collect::<Vec<_>>(),
+            "p99_times": self.times(),
+            "p99_times_at_most": self.at_most,
+            "idle_held": observed.idle_held,
+            "garbage_closed": observed.garbage_closed,
+            "etcd_garbage_closed": observed.etcd_garbage_closed,
+            "handshakes_closed": observed.handshakes_closed,
+            "memory_bytes": self.memory(),
+            "memory_bytes_at_most": self.memory_at_most(),
+            "objections": self.objections(),
+        })
+    }
+}

@@ -1,0 +1,60 @@
+//! The options of `ios-chaos`.
+
+use crate::plan::{Faults, parse_faults};
+use clap::Args;
+use iosdb::options::span;
+use iosdb_core::time::Span;
+use std::path::PathBuf;
+
+/// The longest run. The history of the clients stays in memory until it is checked.
+const LONGEST: Span = Span::secs(3600);
+
+#[derive(Args, Clone, Debug)]
+pub struct Chaos {
+    /// Number of members
+    #[arg(short, long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(3..=9))]
+    pub nodes: u8,
+    /// Time in which faults are injected; the last fault and the final checks take longer
+    #[arg(long = "for", value_name = "TIME", default_value = "3m", value_parser = length)]
+    pub length: Span,
+    /// Inject every fault this many times, instead of a fixed time
+    #[arg(long, value_name = "N", conflicts_with = "length", value_parser = clap::value_parser!(u32).range(1..=100))]
+    pub cycles: Option<u32>,
+    /// Seed for the order, targets, times and strength of the faults [default: random, printed at the start]
+    #[arg(long, value_name = "N")]
+    pub seed: Option<u64>,
+    /// Faults to inject: all, or some of the names in docs/chaos.md
+    #[arg(long, value_name = "NAME,...", default_value = "all", value_parser = parse_faults)]
+    pub faults: Faults,
+    /// Number of clients, each with one request at a time
+    #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u8).range(1..=64))]
+    pub clients: u8,
+    /// New or empty directory for data, logs and the history [default: a temporary one, removed after a successful run]
+    #[arg(long, value_name = "DIR")]
+    pub dir: Option<PathBuf>,
+    /// Fail if a fault cannot be injected here (no strace, faketime or cc, no permission to mount) or never took effect
+    #[arg(long)]
+    pub require_all: bool,
+}
+
+/// Parses a duration from above zero to [`LONGEST`].
+fn length(text: &str) -> Result<Span, String> {
+    match span(text)? {
+        span if span > LONGEST => Err(format!("must be at most {LONGEST}; use several runs instead")),
+        span => Ok(span),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durations_accept_minutes_and_are_bounded() {
+        assert_eq!((length("3m"), length("90s")), (Ok(Span::secs(180)), Ok(Span::secs(90))));
+        assert_eq!(length("60m"), Ok(Span::secs(3600)));
+        for wrong in ["61m", "0m", "0s", "m", "3 moments", "99999999999999999999m"] {
+            assert!(length(wrong).is_err(), "{wrong}");
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! Clock jumps, injected with `faketime`, a library that changes the clocks that a process reads.
+//!
+//! The leader determines log time, so the member with the changed clock first becomes the leader. After a jump forward,
+//! either log time jumps too, or the leader steps down at once, because it seems to have heard nothing from the others
+//! or from its disk for so long. After a jump back, log time stops for a while, because the clock of a node never goes
+//! back.
+
+use crate::{
+    outcome::{FaultOutcome, RunError, failed},
+    test_cluster::{TestCluster, no_effect, skipped, took_effect},
+};
+use iosdb_client::ask;
+use iosdb_core::{
+    ids::NodeId,
+    message::ClientRequest,
+    time::{Span, Time},
+};
+use rand::Rng;
+use std::{
+    ffi::OsString,
+    fs,
+    path::{Path, PathBuf},
+};
+
+/// The directories where packages install the library. The star stands for the name of the architecture.
+const FOLDERS: [&str; 4] =
+    ["/usr/lib/*/faketime", "/usr/lib/faketime", "/usr/lib64/faketime", "/usr/local/lib/faketime"];
+const LIBRARY: &str = "libfaketimeMT.so.1";
+/// Smallest and largest jump: from far less to more than the lifetime of a client's session.
+const JUMP_SECONDS: (i64, i64) = (1, 120);
+const JUMPS: usize = 3;
+/// Time limit for a transfer of leadership.
+const HANDED_OVER_WITHIN: Span = Span::secs(5);
+/// The logged reasons of a leader that steps down after a jump forward.
+const STEP_DOWN_REASONS: [&str; 2] = ["NoQuorum", "DiskStalled"];
+/// Shortest and longest time between two jumps.
+const PAUSE: (Span, Span) = (Span::millis(500), Span::millis(1500));
+
+/// Makes the clock of one member jump several times, forward and back.
+pub fn clock_jump(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
+    let Some(library) = library() else { return skipped(format!("there is no {LIBRARY}: install faketime")) };
+    let id = cluster.pick_member();
+    let file = cluster.members.root().join(format!("n{id}.clock"));
+    let mut offset = 0;
+    set_offset(&file, offset)?;
+    let environment: [(&str, OsString); 3] = [
+        ("LD_PRELOAD", library.into()),
+        ("FAKETIME_TIMESTAMP_FILE", file.clone().into()),
+        ("FAKETIME_NO_CACHE", "1".into()),
+    ];
+    cluster.stop(id)?;
+    cluster.start_in(id, &environment)?;
+    cluster.await_recovery()?;
+    let (mut jumps, mut seen) = (Vec::new(), 0);
+    for _ in 0..JUMPS {
+        // After the last jump the member may have stepped down.
+        let leads = make_leader(cluster, id)?;
+        let (before, stepped_down) = ((cluster.now(), log_time(cluster, id)), step_downs(cluster, id));
+        let jump = cluster.rng.random_range(JUMP_SECONDS.0..=JUMP_SECONDS.1);
+        let jump = if cluster.rng.random_bool(0.3) { -jump } else { jump };
+        offset += jump;
+        set_offset(&file, offset)?;
+        jumps.push(format!("{jump:+} s"));
+        cluster.wait_between(PAUSE.0, PAUSE.1)?;
+        let after = (cluster.now(), log_time(cluster, id));
+        seen += u64::from(leads && (is_jump(before, after, jump) || step_downs(cluster, id) > stepped_down));
+    }
+    cluster.await_recovery()?;
+    cluster.stop(id)?;
+    cluster.start(id)?;
+    let jumps = jumps.join(", ");
+    if seen == 0 {
+        return no_effect(format!("n{id}: {jumps}; log time did not follow, and it did not step down"));
+    }
+    took_effect(format!("n{id}, the leader: {jumps}; log time followed {seen} of them, or it stepped down"))
+}
+
+/// Whether log time shows a jump of `jump` seconds between `before` and `after`. Both are pairs of real time and log
+/// time.
+fn is_jump(before: (Time, Option<Time>), after: (Time, Option<Time>), jump: i64) -> bool {
+    let (Some(from), Some(to)) = (before.1, after.1) else { return false };
+    let (passed, real) = (to.since(from), after.0.since(before.0));
+    match jump {
+        0.. => passed > real + Span::millis(jump as u64 * 900),
+        // Log time stops until the clock has reached its old value again.
+        _ => passed.0 < real.0 / 2,
+    }
+}
+
+/// The number of times that the member stepped down because others, or its disk, seemed to be silent for too long.
+fn step_downs(cluster: &TestCluster, id: u8) -> usize {
+    let log = cluster.members.get(id).log();
+    let silent = |line: &&str| line.contains("stepped down") && STEP_DOWN_REASONS.iter().any(|why| line.contains(why));
+    log.lines().filter(silent).count()
+}
+
+fn log_time(cluster: &TestCluster, id: u8) -> Option<Time> {
+    cluster.members.get(id).status().filter(|status| status.role == "leader").map(|status| status.log_time)
+}
+
+/// Transfers the leadership to a member; returns false if it does not succeed in time.
+fn make_leader(cluster: &mut TestCluster, id: u8) -> Result<bool, RunError> {
+    cluster.wait_until(HANDED_OVER_WITHIN.times(2), |cluster| match cluster.members.leader() {
+        Some(leader) if leader == id => true,
+        Some(leader) => {
+            let request = ClientRequest::Transfer { tag: 0, to: Some(NodeId(id)) };
+            // The answer does not matter: the loop asks for the leader again.
+            let _ = ask(cluster.members.get(leader).client, &request, HANDED_OVER_WITHIN);
+            false
+        }
+        None => false,
+    })
+}
+
+/// Writes the clock offset in seconds. The library reads the file whenever the process reads a clock, so the file is
+/// replaced atomically.
+fn set_offset(file: &Path, offset: i64) -> Result<(), RunError> {
+    let aside = file.with_extension("new");
+    let written = fs::write(&aside, format!("{offset:+}\n")).and_then(|()| fs::rename(&aside, file));
+    written.map_err(|error| failed("set a clock", error))
+}
+
+fn library() -> Option<PathBuf> {
+    let folders = FOLDERS.iter().flat_map(|folder| match folder.split_once('*') {
+        Some((before, after)) => {
+            let machines = fs::read_dir(before).into_iter().flatten().flatten();
+            let inside = |machine: fs::DirEntry| machine.path().join(after.trim_start_matches('/'));
+            machines.map(inside).collect()
+        }
+        None => vec![PathBuf::from(folder)],
+    });
+    folders.map(|folder| folder.join(LIBRARY)).find(|path| path.exists())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_jump_differs_from_elapsed_time() {
+        let at = |real: u64, log: u64| (Time(real * 1_000_000_000), Some(Time(log * 1_000_000_000)));
+        assert!(is_jump(at(10, 5), at(11, 66), 60));
+        assert!(!is_jump(at(10, 5), at(11, 6), 60), "an ordinary second");
+        assert!(is_jump(at(10, 5), at(12, 5), -60));
+        assert!(!is_jump(at(10, 5), at(12, 7), -60), "log time did not stop");
+        assert!(!is_jump((Time(1), None), at(12, 7), 1), "it does not lead");
+    }
+}

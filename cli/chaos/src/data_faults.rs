@@ -1,0 +1,193 @@
+//! Data faults: flipped bits, a deleted log file, an old copy of the directory, an empty directory.
+//!
+//! Only one member at a time is damaged, after a graceful stop, and the next one only after this one is repaired. The
+//! cluster does not promise to survive more.
+
+use crate::{
+    files::{copy_directory, files_of},
+    outcome::{FaultOutcome, RunError, failed},
+    test_cluster::{RECOVERED_WITHIN, TestCluster, no_effect, took_effect},
+};
+use iosdb::{
+    ClusterFile,
+    exit::{Exit, Failure},
+    problems,
+};
+use iosdb_core::{ids::NodeId, time::Span};
+use iosdb_server::server;
+use rand::{Rng, seq::SliceRandom};
+use std::{fs, path::Path};
+
+/// The number of attempts to flip a bit that matters.
+const FLIP_ATTEMPTS: usize = 30;
+/// Time limit for a member to refuse a wrong directory, or to report a damaged one.
+const REFUSED_WITHIN: Span = Span::secs(20);
+/// The log message of a member with missing records.
+const LOST_MESSAGE: &str = "the disk lost records";
+
+/// Flips bits in the log or in a snapshot of a stopped member, until `ios fsck` finds the damage.
+pub fn flip(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
+    let id = cluster.pick_member();
+    cluster.stop(id)?;
+    let data = cluster.members.get(id).data.clone();
+    let mut flipped = 0;
+    let mut found = Vec::new();
+    for _ in 0..FLIP_ATTEMPTS {
+        for _ in 0..cluster.rng.random_range(1..4) {
+            flipped += usize::from(flip_one(cluster, &data)?);
+        }
+        found = problems(&data)?;
+        if !found.is_empty() {
+            break;
+        }
+    }
+    restart_damaged(cluster, id)?;
+    match found.first() {
+        Some(problem) => took_effect(format!("n{id}, {flipped} bits flipped: {problem}")),
+        None => no_effect(format!("n{id}, {flipped} bits flipped, none of them in data that is still needed")),
+    }
+}
+
+/// Flips one bit of a random byte that is not zero; returns false if the random file has none.
+fn flip_one(cluster: &mut TestCluster, data: &Path) -> Result<bool, RunError> {
+    let mut files = files_of(&data.join("log"))?;
+    files.extend(files_of(&data.join("snap"))?);
+    let Some(path) = files.get(cluster.rng.random_range(0..files.len().max(1))) else { return Ok(false) };
+    let mut bytes = fs::read(path).map_err(|error| failed("read a file to be damaged", error))?;
+    let written: Vec<usize> = (0..bytes.len()).filter(|at| bytes[*at] != 0).collect();
+    if written.is_empty() {
+        return Ok(false);
+    }
+    let position = written[cluster.rng.random_range(0..written.len())];
+    bytes[position] ^= 1 << cluster.rng.random_range(0..8);
+    fs::write(path, bytes).map_err(|error| failed("damage a file", error))?;
+    Ok(true)
+}
+
+/// Deletes a log file of a member that holds needed records.
+pub fn lost_segment(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
+    let id = cluster.pick_member();
+    cluster.stop(id)?;
+    let data = cluster.members.get(id).data.clone();
+    let mut segments = files_of(&data.join("log"))?;
+    segments.shuffle(&mut cluster.rng);
+    let mut proof = None;
+    for segment in segments {
+        let bytes = fs::read(&segment).map_err(|error| failed("read a segment", error))?;
+        fs::remove_file(&segment).map_err(|error| failed("remove a segment", error))?;
+        if let Some(problem) = problems(&data)?.into_iter().next() {
+            let name = segment.file_name().unwrap_or_default().to_string_lossy().into_owned();
+            proof = Some(format!("n{id}, {name} removed: {problem}"));
+            break;
+        }
+        // The segment is not needed.
+        fs::write(&segment, bytes).map_err(|error| failed("put a segment back", error))?;
+    }
+    restart_damaged(cluster, id)?;
+    match proof {
+        Some(proof) => took_effect(proof),
+        None => no_effect(format!("no segment of n{id} held records that are still needed")),
+    }
+}
+
+/// Starts a damaged member. It must serve again, and report missing records in its log.
+fn restart_damaged(cluster: &mut TestCluster, id: u8) -> Result<(), RunError> {
+    let damaged = problems(&cluster.members.get(id).data)?.iter().any(|problem| problem.starts_with("log: "));
+    cluster.start(id)?;
+    cluster.require(RECOVERED_WITHIN, &format!("n{id} opens its damaged directory"), |cluster| {
+        cluster.members.get_mut(id).exit_status().is_some() || cluster.members.get(id).status().is_some()
+    })?;
+    if cluster.members.get(id).status().is_none() {
+        let last = cluster.members.get(id).last_log_line();
+        return Err(RunError::Violation(format!(
+            "n{id} does not start, although its peers can repair its data: {last}"
+        )));
+    }
+    // Another thread writes the log, so the member may answer before the line is there.
+    let has_reported = |cluster: &mut TestCluster| cluster.members.get(id).log().contains(LOST_MESSAGE);
+    if damaged && !cluster.wait_until(REFUSED_WITHIN, has_reported)? {
+        return Err(RunError::Violation(format!("n{id} does not report its damaged directory")));
+    }
+    Ok(())
+}
+
+/// Replaces the directory of a member by an older copy, which the other members must refuse. Then restores the
+/// directory.
+///
+/// The others recognise an old copy because they have met a later incarnation of the same disk. So the member must
+/// start at least twice after the copy is made, and the others must not restart after that.
+pub fn old_copy(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
+    let id = cluster.pick_member();
+    let data = cluster.members.get(id).data.clone();
+    let [copy, own] = ["old", "own"].map(|name| cluster.members.root().join(format!("n{id}-{name}")));
+    cluster.stop(id)?;
+    copy_directory(&data, &copy)?;
+    for _ in 0..2 {
+        cluster.start(id)?;
+        cluster.await_recovery()?;
+        cluster.stop(id)?;
+    }
+    rename(&data, &own)?;
+    rename(&copy, &data)?;
+    let reason = refused(cluster, id, "an old copy")?;
+    remove(&data)?;
+    rename(&own, &data)?;
+    cluster.start(id)?;
+    took_effect(format!("n{id}: {reason}"))
+}
+
+/// Starts a member without its directory, with an empty one, and with a newly formatted one. It must refuse all three.
+/// Then restores its directory.
+pub fn emptied(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
+    let id = cluster.pick_member();
+    let data = cluster.members.get(id).data.clone();
+    let own = cluster.members.root().join(format!("n{id}-own"));
+    cluster.stop(id)?;
+    rename(&data, &own)?;
+    does_not_start(cluster, id, "does not exist")?;
+    fs::create_dir(&data).map_err(|error| failed("make a directory", error))?;
+    does_not_start(cluster, id, "is empty")?;
+    let file = ClusterFile::load(&cluster.members.root().join("ios.toml")).map_err(Failure::from)?;
+    server::format(&data, NodeId(id), &file.configuration).map_err(Failure::server)?;
+    let reason = refused(cluster, id, "empty or replaced")?;
+    remove(&data)?;
+    rename(&own, &data)?;
+    cluster.start(id)?;
+    took_effect(format!("n{id}: {reason}"))
+}
+
+/// Starts a member without data, which must exit with a usage error.
+fn does_not_start(cluster: &mut TestCluster, id: u8, why: &str) -> Result<(), RunError> {
+    exits_with(cluster, id, Exit::Usage, why).map(drop)
+}
+
+/// Starts a member that the others must refuse, so that it exits. Returns its last log line.
+fn refused(cluster: &mut TestCluster, id: u8, why: &str) -> Result<String, RunError> {
+    exits_with(cluster, id, Exit::Disk, why)
+}
+
+fn exits_with(cluster: &mut TestCluster, id: u8, exit: Exit, why: &str) -> Result<String, RunError> {
+    cluster.start(id)?;
+    let mut ended = None;
+    cluster.require(REFUSED_WITHIN, &format!("n{id} refuses to serve from a wrong directory"), |cluster| {
+        ended = cluster.members.get_mut(id).exit_status();
+        ended.is_some()
+    })?;
+    let last = cluster.members.get(id).last_log_line();
+    let code = ended.and_then(|status| status.code());
+    if code == Some(exit as i32) && last.contains(why) {
+        return Ok(last);
+    }
+    Err(RunError::Violation(format!(
+        "n{id} should exit with {} and report \"{why}\", but exited with {code:?}: {last}",
+        exit as i32
+    )))
+}
+
+fn rename(from: &Path, to: &Path) -> Result<(), RunError> {
+    fs::rename(from, to).map_err(|error| failed(&format!("move {}", from.display()), error))
+}
+
+fn remove(path: &Path) -> Result<(), RunError> {
+    fs::remove_dir_all(path).map_err(|error| failed(&format!("remove {}", path.display()), error))
+}

@@ -1,0 +1,251 @@
+//! Faults of a disk in use: it is full, it fails, or its syncs take very long.
+//!
+//! The full disk is a small file system in memory (`mount -t tmpfs`, which needs the permission to mount). Errors and
+//! slow syncs are injected with `strace`, which makes system calls of a running process fail or wait.
+
+use crate::{
+    files::{copy_directory, size_of},
+    outcome::{FaultOutcome, RunError, failed},
+    test_cluster::{ANSWERED_WITHIN, TestCluster, no_effect, skipped, took_effect},
+};
+use iosdb::exit::Exit;
+use iosdb_core::time::Span;
+use rand::seq::IndexedRandom;
+use std::{
+    fs::{self, File},
+    io::Write,
+    path::{Path, PathBuf},
+    process::{Child, Command, Stdio},
+};
+
+/// Free space in bytes on the small disk after the data of the member has been copied to it.
+const FREE_SPACE: u64 = 6 << 20;
+/// Sizes of the writes that fill the disk. The last ones are small, so that not one byte stays free.
+const CHUNK_SIZES: [usize; 3] = [1 << 20, 4096, 1];
+/// Time limit for the member to need new disk space.
+const FULL_WITHIN: Span = Span::secs(30);
+/// Shortest and longest time that the disk stays full after the member has reported it.
+const FULL: (Span, Span) = (Span::millis(200), Span::millis(3000));
+/// The log message of a member with a full disk.
+const FULL_MESSAGE: &str = "disk is full";
+/// The additional time of each sync of a stuck disk, and the shortest and longest duration of the fault.
+const SYNC_DELAY: Span = Span::millis(1200);
+const STUCK: (Span, Span) = (Span::millis(2500), Span::millis(4000));
+/// Time limit for a member under load to hit the injected error and stop.
+const STOPS_WITHIN: Span = Span::secs(20);
+
+/// A mounted file system of limited size, unmounted when dropped.
+struct SmallDisk {
+    mount_point: PathBuf,
+}
+
+impl SmallDisk {
+    fn mount(mount_point: &Path, bytes: u64) -> Result<Self, String> {
+        fs::create_dir_all(mount_point).map_err(|error| error.to_string())?;
+        let mut mount = Command::new("mount");
+        mount.args(["-t", "tmpfs", "-o", &format!("size={bytes},mode=0700"), "ios-chaos"]).arg(mount_point);
+        match mount.stdin(Stdio::null()).output() {
+            Ok(output) if output.status.success() => Ok(Self { mount_point: mount_point.to_owned() }),
+            Ok(output) => Err(String::from_utf8_lossy(&output.stderr).trim().to_owned()),
+            Err(error) => Err(format!("mount: {error}")),
+        }
+    }
+}
+
+impl Drop for SmallDisk {
+    fn drop(&mut self) {
+        // With -l: after a failed run a member may still use it.
+        let unmounted = Command::new("umount").arg("-l").arg(&self.mount_point).status();
+        if !unmounted.is_ok_and(|status| status.success()) {
+            tracing::error!(mount_point = %self.mount_point.display(), "the small disk stays mounted");
+        }
+    }
+}
+
+/// Moves the data of a member to a small disk, fills the disk, and frees the space again.
+pub fn full_disk(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
+    let id = cluster.pick_member();
+    let own = cluster.members.get(id).data.clone();
+    let mount_point = cluster.members.root().join(format!("n{id}-small"));
+    // The log still grows a little until the member has stopped.
+    let disk = match SmallDisk::mount(&mount_point, size_of(&own)? + 2 * FREE_SPACE) {
+        Ok(disk) => disk,
+        Err(why) => return skipped(format!("a small disk cannot be mounted: {why}")),
+    };
+    cluster.stop(id)?;
+    let data = mount_point.join("data");
+    copy_directory(&own, &data)?;
+    cluster.members.get_mut(id).data = data.clone();
+    cluster.start(id)?;
+    let outcome = fill(cluster, id, &mount_point.join("filler"));
+    if outcome.is_err() {
+        // The small disk disappears, so its data is kept elsewhere for the analysis.
+        let kept = cluster.members.root().join(format!("n{id}-full"));
+        copy_directory(&data, &kept)?;
+    }
+    let said = outcome?;
+    cluster.stop(id)?;
+    fs::remove_dir_all(&own).map_err(|error| failed("remove an old directory", error))?;
+    copy_directory(&data, &own)?;
+    cluster.members.get_mut(id).data = own;
+    drop(disk);
+    cluster.start(id)?;
+    match said {
+        Some(length) => {
+            took_effect(format!("n{id} reported the full disk, and continued when space was free after {length}"))
+        }
+        None => no_effect(format!("n{id} needed no new disk space within {FULL_WITHIN}")),
+    }
+}
+
+/// Fills the disk, waits until the member reports it, and frees the space again. Returns how long the disk stayed full
+/// after the report; `None` if there was no report.
+fn fill(cluster: &mut TestCluster, id: u8, filler: &Path) -> Result<Option<Span>, RunError> {
+    cluster.await_recovery()?;
+    let mut file = File::create(filler).map_err(|error| failed("fill a disk", error))?;
+    for size in CHUNK_SIZES {
+        // Writes until the disk is full, which is an error.
+        while file.write_all(&vec![b'x'; size]).is_ok() {}
+    }
+    let said = cluster.wait_until(FULL_WITHIN, |cluster| cluster.members.get(id).log().contains(FULL_MESSAGE))?;
+    let length = if said { Some(cluster.wait_between(FULL.0, FULL.1)?) } else { None };
+    drop(file);
+    fs::remove_file(filler).map_err(|error| failed("make room on a disk", error))?;
+    cluster.await_recovery()?;
+    Ok(length)
+}
+
+/// A `strace` process that injects faults into a running member.
+struct Strace {
+    child: Child,
+    trace: PathBuf,
+}
+
+impl Strace {
+    /// Attaches to all threads of a member. The inner error is the reason why `strace` does not work here.
+    fn attach(cluster: &mut TestCluster, id: u8, call: &str, fault: &str) -> Result<Result<Self, String>, RunError> {
+        let Some(pid) = cluster.members.get(id).pid() else {
+            return Err(RunError::Violation(format!("n{id} does not run")));
+        };
+        let trace = cluster.members.root().join(format!("n{id}.strace"));
+        let inject = format!("inject={call}:{fault}");
+        let mut command = Command::new("strace");
+        command.args(["-f", "-p", &pid.as_raw_nonzero().to_string(), "-e", &format!("trace={call}"), "-e", &inject]);
+        command.arg("-o").arg(&trace).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
+        let child = match command.spawn() {
+            Ok(child) => child,
+            Err(error) => return Ok(Err(format!("strace cannot be run: {error}"))),
+        };
+        let mut strace = Self { child, trace };
+        // Either strace exits soon, or it sees system calls, because the member is under load.
+        let over = cluster.wait_until(ANSWERED_WITHIN, |_| strace.has_ended() || strace.injections() > 0)?;
+        if strace.injections() > 0 || !over {
+            return Ok(Ok(strace));
+        }
+        let said = strace.child.stderr.take().and_then(|mut stderr| std::io::read_to_string(&mut stderr).ok());
+        let last = said.as_deref().and_then(|said| said.trim().lines().last()).unwrap_or("no message");
+        Ok(Err(format!("strace cannot trace a member: {last}")))
+    }
+
+    fn has_ended(&mut self) -> bool {
+        !matches!(self.child.try_wait(), Ok(None))
+    }
+
+    /// The number of system calls that failed or waited because of the fault.
+    fn injections(&self) -> usize {
+        let trace = fs::read_to_string(&self.trace).unwrap_or_default();
+        trace.lines().filter(|line| line.contains("(INJECTED)") || line.contains("(DELAYED)")).count()
+    }
+
+    /// Ends the fault; the member continues.
+    fn detach(mut self) {
+        self.end();
+    }
+
+    fn end(&mut self) {
+        if !self.has_ended() {
+            let pid = rustix::process::Pid::from_child(&self.child);
+            // SIGTERM makes strace detach cleanly. An error means that it has already ended.
+            let _ = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
+            let _ = self.child.wait();
+        }
+    }
+}
+
+impl Drop for Strace {
+    fn drop(&mut self) {
+        self.end();
+    }
+}
+
+/// System calls and their injected errors. After errors with a message the member must stop and log the message; the
+/// other errors may be temporary, and the member must wait until they have passed.
+const FAILURES: [(&str, &str, Option<&str>); 4] = [
+    ("fdatasync", "EIO", Some("input/output error")),
+    ("pwrite64", "EIO", Some("input/output error")),
+    ("pwrite64", "ENOSPC", None),
+    ("pwrite64", "EROFS", None),
+];
+/// Shortest and longest duration of a temporary error.
+const TOLERATED_FOR: (Span, Span) = (Span::millis(200), Span::millis(2000));
+
+/// Makes system calls of a member fail. After an input/output error the member must stop, and work again after a
+/// restart. It must survive all other errors.
+pub fn disk_error(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
+    let id = cluster.pick_member();
+    let victim = cluster.describe(id);
+    let (call, error, message) = *FAILURES.choose(&mut cluster.rng).expect("there are some");
+    let strace = match Strace::attach(cluster, id, call, &format!("error={error}"))? {
+        Ok(strace) => strace,
+        Err(why) => return skipped(why),
+    };
+    let Some(message) = message else {
+        cluster.wait_between(TOLERATED_FOR.0, TOLERATED_FOR.1)?;
+        let injections = strace.injections();
+        strace.detach();
+        if let Some(status) = cluster.members.get_mut(id).exit_status() {
+            return Err(RunError::Violation(format!(
+                "{victim}: {call} failed with {error}, and it ended with {status}"
+            )));
+        }
+        cluster.await_recovery()?;
+        return took_effect(format!("{victim}: {injections} {call} failed with {error}, and it went on"));
+    };
+    let mut ended = None;
+    let condition = format!("{victim} stops after {call} failed with {error}");
+    cluster.require(STOPS_WITHIN, &condition, |cluster| {
+        ended = cluster.members.get_mut(id).exit_status();
+        ended.is_some()
+    })?;
+    let code = ended.and_then(|status| status.code());
+    let last = cluster.members.get(id).last_log_line();
+    let injections = strace.injections();
+    strace.detach();
+    if code != Some(Exit::Disk as i32) || !last.contains(message) {
+        let wanted = Exit::Disk as i32;
+        return Err(RunError::Violation(format!(
+            "{victim}: {call} failed, it ended with {code:?}, not {wanted}: {last}"
+        )));
+    }
+    cluster.wait_between(Span::millis(100), Span::millis(1500))?;
+    cluster.start(id)?;
+    took_effect(format!("{victim}: {injections} {call} failed with {error}, exit code {}: {last}", Exit::Disk as i32))
+}
+
+/// Makes every sync of a member take [`SYNC_DELAY`] longer for a while.
+pub fn stuck_sync(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
+    let id = cluster.pick_member();
+    let victim = cluster.describe(id);
+    let delay = format!("delay_enter={}", SYNC_DELAY.0 / 1000);
+    let strace = match Strace::attach(cluster, id, "fdatasync", &delay)? {
+        Ok(strace) => strace,
+        Err(why) => return skipped(why),
+    };
+    cluster.wait_between(STUCK.0, STUCK.1)?;
+    let injections = strace.injections();
+    strace.detach();
+    match injections {
+        0 => no_effect(format!("{victim} did not sync")),
+        _ => took_effect(format!("{victim}: {injections} syncs took {SYNC_DELAY} longer")),
+    }
+}

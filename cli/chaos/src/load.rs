@@ -1,0 +1,323 @@
+//! The load: clients that send random operations on a few keys, and record every call and result in a history.
+//!
+//! The histories of all clients are merged and checked for linearizability by the simulator's checker. Every twentieth
+//! operation of a client puts a new key that is never written again; at the end all acknowledged ones must exist.
+
+use crate::{
+    arguments::Chaos,
+    claim_rules::{Records, Seen, left_out},
+    claims::Claims,
+    gaps::Gaps,
+    watchers::Watchers,
+};
+use iosdb::exit::Failure;
+use iosdb_checker::history::{
+    self, Data, History, Verb,
+    store::{self, encode_request},
+};
+use iosdb_client::BlockingClient;
+use iosdb_core::{
+    client::{Ask, ClientOptions, Outcome},
+    message::ReadMode,
+    time::{Span, Time},
+};
+use iosdb_net::clock::{Clock, until};
+use rand::Rng;
+use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
+use std::{
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+        mpsc::{Receiver, Sender, channel},
+    },
+    thread::JoinHandle,
+};
+
+/// The number of keys that all clients share.
+const KEYS: u64 = 5;
+/// Maximum number of operations in a run, because they all stay in memory until they are checked.
+const OPERATIONS_MAX: u64 = 500_000;
+/// The shortest time between the starts of two operations of a client.
+const INTERVAL_MIN: Span = Span::millis(8);
+/// Time limits of operations. Some are short, so that the history has operations with an unknown outcome.
+const TIMEOUT: Span = Span::secs(5);
+const SHORT_TIMEOUT: Span = Span::millis(300);
+/// Time limit for checking that a key exists, after all faults.
+const LOOKUP_TIMEOUT: Span = Span::secs(60);
+
+/// Operations by outcome.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Counts {
+    pub done: u64,
+    /// They certainly had no effect.
+    pub not_done: u64,
+    /// They may have had an effect.
+    pub unknown: u64,
+}
+
+/// State that the client threads share with [`Load`].
+#[derive(Debug, Default)]
+struct Shared {
+    stop: AtomicBool,
+    done: AtomicU64,
+    not_done: AtomicU64,
+    unknown: AtomicU64,
+    /// The gaps between answers that need a quorum. Stale reads do not count: a single member can answer them.
+    gaps: Mutex<Gaps>,
+    /// Skip the final check of the keys.
+    abandoned: AtomicBool,
+}
+
+/// The running clients.
+#[derive(Debug)]
+pub struct Load {
+    shared: Arc<Shared>,
+    threads: Vec<JoinHandle<Result<ClientRecord, Failure>>>,
+    /// Dropping a sender wakes its client from the pause between two operations.
+    wakers: Vec<Sender<()>>,
+    others: Option<(Claims, Watchers)>,
+}
+
+/// The result of one client.
+#[derive(Debug)]
+struct ClientRecord {
+    history: History,
+    /// Acknowledged keys that do not exist at the end.
+    lost: Vec<String>,
+    kept: Vec<String>,
+}
+
+/// The results of all clients together.
+#[derive(Debug)]
+pub struct Observations {
+    /// The merged history, without traces of locks and leases. All clients use the same clock.
+    pub history: History,
+    /// Acknowledged keys that do not exist at the end.
+    pub lost: Vec<String>,
+    /// The number of acknowledged keys that must exist.
+    pub kept: usize,
+    /// Operations by outcome, without the final check of the keys.
+    pub counts: Counts,
+    /// The longest time without an answer, and the time when it ended.
+    pub longest_gap: (Span, Time),
+    /// The changes that every watch got, or the violation that the watches show.
+    pub watched: Result<Seen, String>,
+    /// What the clients with locks and leases have recorded, or the violation that they have seen.
+    pub claimed: Result<Records, String>,
+}
+
+impl Load {
+    pub fn start(chaos: &Chaos, endpoints: &[String], seed: u64) -> Result<Self, Failure> {
+        let clients = u64::from(chaos.clients);
+        let interval = INTERVAL_MIN.max(Span(chaos.length.0 / (OPERATIONS_MAX / clients)));
+        let shared = Arc::new(Shared::default());
+        let (mut threads, mut wakers) = (Vec::new(), Vec::new());
+        for number in 0..clients {
+            let (wake, pause) = channel();
+            wakers.push(wake);
+            let worker = Worker::new(number, clients, endpoints, seed, shared.clone())?;
+            let most = OPERATIONS_MAX / clients;
+            let spawned = std::thread::Builder::new()
+                .name(format!("client-{number}"))
+                .spawn(move || worker.work(interval, most, &pause));
+            threads.push(spawned.map_err(|error| Failure::system("start a thread", error))?);
+        }
+        let others = (Claims::start(endpoints, seed)?, Watchers::start(endpoints)?);
+        Ok(Self { shared, threads, wakers, others: Some(others) })
+    }
+
+    /// The operations so far, by outcome.
+    pub fn counts(&self) -> Counts {
+        self.shared.counts()
+    }
+
+    /// The number of answers so far that needed a quorum.
+    pub fn answers(&self) -> u64 {
+        self.shared.gaps().answers()
+    }
+
+    /// Whether a client thread has ended early.
+    pub fn has_ended(&self) -> bool {
+        let claims = self.others.as_ref().is_some_and(|(claims, _)| claims.has_ended());
+        claims || self.threads.iter().any(JoinHandle::is_finished)
+    }
+
+    /// Stops the load, checks that all acknowledged keys exist, and returns the results. All faults must have ended.
+    /// With `abandoned` the keys are not checked.
+    pub fn finish(&mut self, abandoned: bool) -> Result<Observations, Failure> {
+        self.shared.abandoned.store(abandoned, Ordering::Release);
+        let counts = self.counts();
+        let longest_gap = self.shared.gaps().longest();
+        self.shared.stop.store(true, Ordering::Release);
+        self.wakers.clear();
+        let (mut parts, mut lost, mut kept) = (Vec::new(), Vec::new(), Vec::new());
+        for thread in std::mem::take(&mut self.threads) {
+            let work = thread.join().map_err(|_| Failure::system("go on", "a client has panicked"))??;
+            parts.push(work.history);
+            lost.extend(work.lost);
+            kept.extend(work.kept);
+        }
+        let (claims, watchers) = self.others.take().expect("the load finishes once");
+        let claimed = claims.finish(abandoned);
+        let watched = watchers.finish(&kept, abandoned);
+        let left_out = watched.as_ref().map(|seen| left_out(&seen.changes)).unwrap_or_default();
+        let history = History::merge(parts, &left_out);
+        Ok(Observations { history, lost, kept: kept.len(), counts, longest_gap, watched, claimed })
+    }
+}
+
+impl Drop for Load {
+    fn drop(&mut self) {
+        self.shared.abandoned.store(true, Ordering::Release);
+        self.shared.stop.store(true, Ordering::Release);
+    }
+}
+
+impl Shared {
+    fn counts(&self) -> Counts {
+        let read = |count: &AtomicU64| count.load(Ordering::Acquire);
+        Counts { done: read(&self.done), not_done: read(&self.not_done), unknown: read(&self.unknown) }
+    }
+
+    fn gaps(&self) -> MutexGuard<'_, Gaps> {
+        self.gaps.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// One client with its own history.
+struct Worker {
+    number: u64,
+    clients: u64,
+    client: BlockingClient,
+    clock: Clock,
+    rng: ChaCha8Rng,
+    history: History,
+    kept: Vec<String>,
+    count: u64,
+    shared: Arc<Shared>,
+}
+
+impl Worker {
+    fn new(number: u64, clients: u64, endpoints: &[String], seed: u64, shared: Arc<Shared>) -> Result<Self, Failure> {
+        let options = ClientOptions { try_timeout: Span::millis(500), ..Default::default() };
+        // Each client starts with a different member.
+        let mut endpoints = endpoints.to_vec();
+        let first = number as usize % endpoints.len();
+        endpoints.rotate_left(first);
+        let client = BlockingClient::new(&endpoints, options);
+        Ok(Self {
+            number,
+            clients,
+            client: client.map_err(|error| Failure::system("make a client", error))?,
+            clock: Clock::default(),
+            rng: ChaCha8Rng::seed_from_u64(seed ^ number.wrapping_mul(0x9e37_79b9_7f4a_7c15)),
+            history: History::new(),
+            kept: Vec::new(),
+            count: 0,
+            shared,
+        })
+    }
+
+    fn work(mut self, interval: Span, most: u64, pause: &Receiver<()>) -> Result<ClientRecord, Failure> {
+        while !self.shared.stop.load(Ordering::Acquire) && self.count < most {
+            let next = self.clock.now() + interval;
+            self.run_operation()?;
+            // Nothing is ever sent: this waits for the next operation, or until the sender is dropped.
+            let _ = pause.recv_timeout(until(self.clock.now(), next));
+        }
+        // The sender is dropped after the last fault. A client that has finished early waits for it here.
+        let _ = pause.recv();
+        let mut lost = Vec::new();
+        let looked_for = if self.shared.abandoned.load(Ordering::Acquire) { Vec::new() } else { self.kept.clone() };
+        for key in looked_for {
+            if !self.contains(&key)? {
+                lost.push(key);
+            }
+        }
+        Ok(ClientRecord { history: self.history, kept: self.kept, lost })
+    }
+
+    /// Sends one random operation and counts its outcome.
+    fn run_operation(&mut self) -> Result<(), Failure> {
+        self.count += 1;
+        let kept = self.count.is_multiple_of(20).then(|| format!("kept/{}/{}", self.number, self.count));
+        let request = match &kept {
+            Some(key) => vec![Verb::Put { key: key.as_str().into(), value: "here".into() }],
+            None => self.choose(),
+        };
+        let mode = match self.rng.random_range(0..10) {
+            0..2 => ReadMode::Participant,
+            2 => ReadMode::Stale,
+            _ => ReadMode::Leader,
+        };
+        let took_a_quorum = mode != ReadMode::Stale || request.iter().any(Verb::writes);
+        let given_up_soon = kept.is_none() && self.rng.random_bool(0.2);
+        let timeout = if given_up_soon { SHORT_TIMEOUT } else { TIMEOUT };
+        let count = match self.ask(request, mode, timeout)? {
+            history::Outcome::Done { .. } => {
+                if took_a_quorum {
+                    self.shared.gaps().answered(self.clock.now());
+                }
+                self.kept.extend(kept);
+                &self.shared.done
+            }
+            history::Outcome::NotDone => &self.shared.not_done,
+            history::Outcome::Unknown => &self.shared.unknown,
+        };
+        count.fetch_add(1, Ordering::AcqRel);
+        Ok(())
+    }
+
+    fn choose(&mut self) -> Vec<Verb> {
+        let key: Data = format!("k{}", self.rng.random_range(0..KEYS)).as_str().into();
+        let value: Data = format!("{}-{}", self.number, self.count).as_str().into();
+        match self.rng.random_range(0..20) {
+            0..7 => vec![Verb::Get { key }],
+            7..12 => vec![Verb::Put { key, value }],
+            12..15 => {
+                let (writer, back) = (self.rng.random_range(0..self.clients), self.rng.random_range(0..5));
+                let expected = format!("{writer}-{}", self.count.saturating_sub(back));
+                vec![Verb::Cas { key, expected: Some(expected.as_str().into()), value }]
+            }
+            15 => vec![Verb::Delete { key }],
+            16 => vec![Verb::Exists { key }],
+            17 => vec![Verb::Count],
+            18 => vec![Verb::List { prefix: "k".into(), limit: 3, from: key, keys_only: self.count.is_multiple_of(2) }],
+            _ => vec![Verb::Get { key: key.clone() }, Verb::Put { key, value }, Verb::Count],
+        }
+    }
+
+    /// Whether a key exists. Repeats the read until it succeeds; returns false if it never does within the time limit.
+    fn contains(&mut self, key: &str) -> Result<bool, Failure> {
+        let limit = self.clock.now() + LOOKUP_TIMEOUT;
+        while self.clock.now() < limit {
+            let exists = vec![Verb::Exists { key: key.into() }];
+            if let history::Outcome::Done { answers, .. } = self.ask(exists, ReadMode::Leader, TIMEOUT)? {
+                return Ok(matches!(answers[..], [history::Answer::Exists { there: true, .. }]));
+            }
+        }
+        Ok(false)
+    }
+
+    fn ask(&mut self, request: Vec<Verb>, mode: ReadMode, timeout: Span) -> Result<history::Outcome, Failure> {
+        let verbs = request.clone();
+        let payload = encode_request(&request).map_err(|error| Failure::system("encode a request", error))?;
+        let writes = request.iter().any(Verb::writes);
+        let (now, process) = (self.clock.now().0, self.number);
+        let (ask, id) = match (writes, mode) {
+            (true, _) => (Ask::Write, self.history.invoke(now, process, request)),
+            (false, ReadMode::Stale) => (Ask::Read(mode), self.history.invoke_stale(now, process, request)),
+            (false, _) => (Ask::Read(mode), self.history.invoke(now, process, request)),
+        };
+        let outcome = self.client.submit(ask, payload, timeout);
+        let outcome = match outcome.map_err(|error| Failure::system("wait for an answer", error))? {
+            Outcome::Done { revision, reply } => {
+                store::done(&verbs, revision, &reply).map_err(|error| Failure::system("read an answer", error))?
+            }
+            Outcome::NotDone { .. } => history::Outcome::NotDone,
+            Outcome::Unknown { .. } => history::Outcome::Unknown,
+        };
+        self.history.end(self.clock.now().0, id, outcome.clone());
+        Ok(outcome)
+    }
+}

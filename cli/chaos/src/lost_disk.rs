@@ -1,0 +1,55 @@
+//! The fault `lost-disk`: a member loses its data for good, and an empty directory takes its place.
+
+use crate::{
+    outcome::{FaultOutcome, RunError, failed},
+    process_faults::killed,
+    test_cluster::{RECOVERED_WITHIN, TestCluster, took_effect},
+};
+use iosdb_core::{
+    ids::{DiskNonce, NodeId},
+    time::Span,
+};
+use iosdb_server::directory::Directory;
+use std::fs;
+
+/// Shortest and longest time without the member. For one heartbeat after a disk has left, the others refuse a new one.
+const DOWNTIME: (Span, Span) = (Span::millis(200), Span::millis(1000));
+
+/// Kills a member, deletes its directory, and starts it with `--join` and `--replace`. Every member must then name the
+/// same new disk as its voter.
+pub fn lost_disk(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
+    let id = cluster.pick_member();
+    let victim = cluster.describe(id);
+    let old = await_voter(cluster, id, None)?;
+    killed(cluster, id)?;
+    let data = cluster.members.get(id).data.clone();
+    fs::remove_dir_all(&data).map_err(|error| failed(&format!("remove {}", data.display()), error))?;
+    let others: Vec<u8> = cluster.members.ids().filter(|other| *other != id).collect();
+    cluster.require(RECOVERED_WITHIN, &format!("the others notice that n{id} is gone"), |cluster| {
+        let has_noticed = |other: &u8| {
+            cluster.members.get(*other).status().is_some_and(|status| !status.reachable.contains(&NodeId(id)))
+        };
+        others.iter().all(has_noticed)
+    })?;
+    cluster.wait_between(DOWNTIME.0, DOWNTIME.1)?;
+    let running = cluster.members.get(others[0]).client;
+    cluster.members.get_mut(id).start_new_disk(running)?;
+    let new = await_voter(cluster, id, Some(old))?;
+    took_effect(format!("{victim} lost disk {old}, and disk {new} votes in its place"))
+}
+
+/// Waits until member `id` votes, and all members name the same disk for it, which is not `lost`. Returns that disk.
+fn await_voter(cluster: &mut TestCluster, id: u8, lost: Option<DiskNonce>) -> Result<DiskNonce, RunError> {
+    let (mut agreed, mut ended) = (None, None);
+    let disk = if lost.is_some() { "a new disk" } else { "one disk" };
+    cluster.require(RECOVERED_WITHIN, &format!("all members agree that {disk} votes for n{id}"), |cluster| {
+        let members = &mut cluster.members;
+        // The member removes its mark when it sees that it votes.
+        let votes = !Directory::is_joining(&members.get(id).data);
+        let own = members.get(id).disk_of(id).filter(|disk| votes && Some(*disk) != lost);
+        agreed = own.filter(|_| members.ids().all(|other| members.get(other).disk_of(id) == own));
+        ended = members.unexpected_exit();
+        agreed.is_some() || ended.is_some()
+    })?;
+    agreed.ok_or_else(|| RunError::Violation(ended.expect("one of the two ended the wait")))
+}

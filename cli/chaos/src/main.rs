@@ -1,0 +1,123 @@
+//! `ios-chaos`: injects faults into a cluster of real processes under load, and checks the history of its clients.
+//!
+//! ```text
+//! clients --> n0, n1, n2, ...     ordinary `ios serve` processes
+//!              |  |  |
+//!              relay              two links between each pair of members, one per direction, with separate conditions
+//! ```
+//! Faults come one at a time. After each fault, clients must get answers again and every member must catch up and
+//! repair its data, both within a time limit; only then does the next fault begin. So there is never more damage at
+//! once than the cluster promises to survive. Every fault needs a proof that it took effect, or it does not count. At
+//! the end all acknowledged writes must exist, all members must have the same state, the history of the clients must be
+//! linearizable, all watches must have got the same changes, each once, and locks and leases must have kept their
+//! promises.
+//!
+//! The seed decides the faults and their targets. Everything else depends on real time, so a seed repeats the faults
+//! but not the run. Only the simulator repeats a run exactly.
+//!
+//! Two subcommands measure instead: [`abuse`] adds badly behaved clients, and [`overload`] too many writes.
+
+mod arguments;
+mod plan;
+mod relay;
+mod members;
+mod slow_disk;
+mod test_cluster;
+mod load;
+mod gaps;
+mod claim_rules;
+mod claims;
+mod watchers;
+mod process_faults;
+mod network_faults;
+mod data_faults;
+mod lost_disk;
+mod disk_faults;
+mod clock_faults;
+mod overload_faults;
+mod files;
+mod report;
+mod outcome;
+mod run;
+mod abuse;
+mod overload;
+
+use abuse::BenchAbuse;
+use arguments::Chaos;
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use iosdb::{
+    exit::{Exit, Failure},
+    logging,
+    options::{Format, GLOBAL, Global, without_empty_variable},
+    output,
+};
+use overload::BenchOverload;
+use std::process::ExitCode;
+
+const EXAMPLES: &str = "\
+Examples:
+  ios-chaos
+  ios-chaos -n 5 --for 5m --seed 7
+  ios-chaos --cycles 1 --faults kill,partition,disk-error --dir ./chaos";
+
+/// Run a cluster of Ios on this machine, inject faults, and check that its clients saw consistent answers.
+#[derive(Parser, Debug)]
+#[command(name = "ios-chaos", version, before_help = EXAMPLES, args_conflicts_with_subcommands = true)]
+struct Arguments {
+    #[command(flatten)]
+    chaos: Chaos,
+    #[command(flatten)]
+    global: Global,
+    /// Same as `--output json`
+    #[arg(long, global = true, help_heading = GLOBAL)]
+    json: bool,
+    #[command(subcommand)]
+    command: Option<Command>,
+}
+
+#[derive(Subcommand, Debug)]
+enum Command {
+    /// Measure how much misbehaving clients of one member slow down all others
+    ///
+    /// They hold idle connections, send garbage, or do not read their answers. The exit code is 8 if the slowdown is
+    /// too high.
+    #[command(before_help = "Examples:\n  ios-chaos abuse\n  ios-chaos abuse --idle 1000 --garbage 100 --turns 1\n  \
+                             ios-chaos abuse --deaf 0 --rate 5000 --endpoints 10.0.0.1:8080,10.0.0.2:8080")]
+    Abuse(BenchAbuse),
+    /// Measure a temporary cluster at 0.5 to 10 times the capacity of a narrow link or a slow disk
+    ///
+    /// Each write has the deadline of --timeout. The exit code is 8 if goodput falls, refreshes of a lease are slow,
+    /// the load causes an election, or outcomes are unknown or wrong.
+    #[command(before_help = "Examples:\n  ios-chaos overload --plot overload.svg\n  \
+                             ios-chaos overload --bottleneck disk --mbits 40 --timeout 2s")]
+    Overload(BenchOverload),
+}
+
+fn main() -> ExitCode {
+    // The members are processes of this program, so they never run older code than the one under test.
+    if std::env::args_os().nth(1).is_some_and(|word| word == "serve" || word == "init") {
+        return iosdb::main();
+    }
+    output::detect_terminals();
+    let matches = Arguments::command().mut_args(without_empty_variable).get_matches();
+    let exit =
+        run(Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())).unwrap_or_else(|failure| {
+            if !failure.message.is_empty() {
+                output::notice(format_args!("ios-chaos: {failure}"));
+            }
+            failure.exit
+        });
+    exit.into()
+}
+
+fn run(Arguments { chaos, mut global, json, command }: Arguments) -> Result<Exit, Failure> {
+    logging::start(global.log.as_deref().unwrap_or("error"))?;
+    if json {
+        global.output = Some(Format::Json);
+    }
+    match command {
+        None => run::run(&global, &chaos),
+        Some(Command::Abuse(bench)) => abuse::abuse(&global, &bench),
+        Some(Command::Overload(bench)) => overload::overload(&global, &bench),
+    }
+}

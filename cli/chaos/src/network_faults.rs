@@ -1,0 +1,124 @@
+//! Network faults, injected by the relay. The proof of their effect is what the relay counted.
+
+use crate::{
+    outcome::{FaultOutcome, RunError},
+    relay::{Delivery, LinkConditions},
+    test_cluster::{TestCluster, no_effect, took_effect},
+};
+use iosdb_core::time::Span;
+use rand::{Rng, seq::SliceRandom};
+
+/// Shortest and longest duration of a network fault.
+const DURATION: (Span, Span) = (Span::millis(500), Span::millis(4000));
+/// Shortest and longest duration of `stall`. It stays short because the whole cluster is unavailable meanwhile.
+const STALL: (Span, Span) = (Span::millis(200), Span::millis(1500));
+/// The limit of a narrow link in bytes per second, which is less than the load needs.
+const NARROW_LINK: u64 = 100_000;
+
+/// Splits the members into two groups that cannot communicate.
+pub fn partition(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
+    let mut ids: Vec<u8> = cluster.members.ids().collect();
+    ids.shuffle(&mut cluster.rng);
+    let (one, other) = ids.split_at(cluster.rng.random_range(1..ids.len()));
+    let cut = one.iter().flat_map(|a| other.iter().flat_map(|b| [(*a, *b), (*b, *a)])).collect();
+    let (one, other) = (names(one), names(other));
+    cut_links(cluster, cut, &format!("between {one} and {other}"))
+}
+
+/// Cuts one direction: all messages from one member, or all messages to it.
+pub fn one_way(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
+    let id = cluster.pick_member();
+    let others = cluster.members.ids().filter(|other| *other != id);
+    let speaks = cluster.rng.random_bool(0.5);
+    let cut = others.map(|other| if speaks { (id, other) } else { (other, id) }).collect();
+    let victim = cluster.describe(id);
+    cut_links(cluster, cut, &if speaks { format!("from {victim}") } else { format!("to {victim}") })
+}
+
+/// Holds back or drops all bytes on the links in `cut` for a while. `links` describes them in the report.
+fn cut_links(cluster: &mut TestCluster, cut: Vec<(u8, u8)>, links: &str) -> Result<FaultOutcome, RunError> {
+    let lost = cluster.rng.random_bool(0.5);
+    let delivery = if lost { Delivery::Drop } else { Delivery::Hold };
+    let before = cluster.relay.stats();
+    cut.iter()
+        .for_each(|(from, to)| cluster.relay.set(*from, *to, LinkConditions { delivery, ..LinkConditions::default() }));
+    let length = cluster.wait_between(DURATION.0, DURATION.1);
+    cluster.relay.heal();
+    let (length, after) = (length?, cluster.relay.stats());
+    let bytes = (after.lost - before.lost) + (after.held - before.held);
+    let fate = if lost { "lost" } else { "held" };
+    if bytes == 0 {
+        no_effect(format!("nothing was sent {links}"))
+    } else {
+        took_effect(format!("{bytes} bytes {fate} {links} in {length}"))
+    }
+}
+
+/// Holds back all bytes on all links for a while.
+pub fn stall(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
+    let before = cluster.relay.stats().held;
+    set_all_links(cluster, |_| LinkConditions { delivery: Delivery::Hold, ..LinkConditions::default() });
+    let length = cluster.wait_between(STALL.0, STALL.1);
+    cluster.relay.heal();
+    let (length, bytes) = (length?, cluster.relay.stats().held - before);
+    if bytes == 0 {
+        no_effect("nothing was sent")
+    } else {
+        took_effect(format!("{bytes} bytes held everywhere for {length}"))
+    }
+}
+
+/// Slows down all links for a while.
+pub fn slow(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
+    let before = cluster.relay.stats().delayed;
+    slow_all_links(cluster);
+    let length = cluster.wait_between(DURATION.0, DURATION.1);
+    cluster.relay.heal();
+    let (length, chunks) = (length?, cluster.relay.stats().delayed - before);
+    if chunks == 0 {
+        no_effect("nothing was sent")
+    } else {
+        took_effect(format!("{chunks} chunks delayed in {length}"))
+    }
+}
+
+/// Gives each link a random delay and jitter, and half of them little bandwidth.
+pub fn slow_all_links(cluster: &mut TestCluster) {
+    set_all_links(cluster, |cluster| LinkConditions {
+        delay: Span::millis(cluster.rng.random_range(1..=30)),
+        jitter: Span::millis(cluster.rng.random_range(0..=30)),
+        bytes_per_second: cluster.rng.random_bool(0.5).then_some(NARROW_LINK),
+        ..LinkConditions::default()
+    });
+}
+
+fn set_all_links(cluster: &mut TestCluster, mut conditions: impl FnMut(&mut TestCluster) -> LinkConditions) {
+    for from in cluster.members.ids() {
+        for to in cluster.members.ids().filter(|to| *to != from) {
+            let conditions = conditions(cluster);
+            cluster.relay.set(from, to, conditions);
+        }
+    }
+}
+
+/// Closes the connections of random pairs of members, one pair after the other.
+pub fn reset(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
+    let before = cluster.relay.resets();
+    let ids = cluster.members.ids();
+    for _ in 0..cluster.rng.random_range(3..12) {
+        let a = cluster.rng.random_range(ids.clone());
+        let b = (a + cluster.rng.random_range(1..ids.end)) % ids.end;
+        cluster.relay.reset(a, b);
+        cluster.wait_between(Span::millis(20), Span::millis(300))?;
+    }
+    match cluster.relay.resets() - before {
+        0 => no_effect("there were no connections"),
+        broken => took_effect(format!("{broken} connections broken")),
+    }
+}
+
+fn names(ids: &[u8]) -> String {
+    let mut ids: Vec<String> = ids.iter().map(|id| format!("n{id}")).collect();
+    ids.sort();
+    ids.join("+")
+}

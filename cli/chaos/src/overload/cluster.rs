@@ -1,0 +1,80 @@
+//! Three member processes behind a bottleneck: the relay or the slow disks of `ios-chaos`.
+
+use super::Bottleneck;
+use crate::{
+    members::{Members, own_address, peer_addresses},
+    relay::Relay,
+    slow_disk::SlowDisks,
+};
+use iosdb::exit::{Exit, Failure};
+use iosdb_net::clock::unix_ns;
+use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
+use std::path::Path;
+
+/// No snapshots. One would take half of a slow disk for several steps, whatever their load, and then steps could not be
+/// compared.
+const SETTINGS: &str = "[node]\nsnapshot_interval = 0\nsnapshot_growth = 0\n";
+
+/// The members are killed when this value is dropped.
+pub struct NarrowCluster {
+    members: Members,
+    relay: Relay,
+    /// `None` if the links are the bottleneck.
+    disks: Option<SlowDisks>,
+}
+
+impl NarrowCluster {
+    /// Starts the members in `root`, without a limit.
+    pub fn start(bottleneck: Bottleneck, root: &Path) -> Result<Self, Failure> {
+        let mut rng = ChaCha8Rng::seed_from_u64(unix_ns() ^ (u64::from(std::process::id()) << 40));
+        let ips = [(); 3].map(|()| own_address(&mut rng));
+        let relay = Relay::start(&peer_addresses(&ips), own_address(&mut rng), 0);
+        let relay = relay.map_err(|error| Failure::system("start the relay", error))?;
+        let mut members = Members::prepare(root, &ips, &relay, SETTINGS)?;
+        let disks = (bottleneck == Bottleneck::Disk).then(|| SlowDisks::prepare(root, members.ids()));
+        let disks = disks.transpose().map_err(|why| Failure::new(Exit::Error, why))?;
+        for id in members.ids() {
+            let environment: Vec<_> = disks.iter().flat_map(|disks| disks.environment(id)).collect();
+            members.get_mut(id).start(&environment)?;
+        }
+        Ok(Self { members, relay, disks })
+    }
+
+    pub fn endpoints(&self) -> Vec<String> {
+        self.members.endpoints()
+    }
+
+    /// Sets the throughput of the bottleneck; `None` for no limit.
+    pub fn limit(&self, bytes_per_second: Option<u64>) -> Result<(), Failure> {
+        if let Some(disks) = &self.disks {
+            return disks.limit(bytes_per_second);
+        }
+        self.relay.limit(bytes_per_second);
+        Ok(())
+    }
+
+    /// Fails if the writes so far have bypassed the slow disks.
+    pub fn check_limit(&self) -> Result<(), Failure> {
+        if self.disks.as_ref().map(SlowDisks::throttled).transpose()? == Some(0) {
+            let message = "no write was slowed down: a slow disk needs a dynamically linked build of ios, and a \
+                           directory (--data) from which libraries may be loaded";
+            return Err(Failure::new(Exit::Error, message));
+        }
+        Ok(())
+    }
+
+    /// Fails if a member has exited.
+    pub fn check(&mut self) -> Result<(), Failure> {
+        self.members.unexpected_exit().map_or(Ok(()), |ended| Err(Failure::new(Exit::Error, ended)))
+    }
+
+    /// The highest round that a member has promised. Each election raises it.
+    pub fn round(&self) -> u64 {
+        let statuses = self.members.ids().filter_map(|id| self.members.get(id).status());
+        statuses.map(|status| status.view.round).max().unwrap_or(0)
+    }
+
+    pub fn has_leader(&self) -> bool {
+        self.members.leader().is_some()
+    }
+}

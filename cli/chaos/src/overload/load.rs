@@ -1,0 +1,153 @@
+//! The writers. Each write has a key of its own, so that its effect can be compared with its outcome at the end.
+
+use iosdb::{
+    bench::{measurement::Measurement, schedule::Schedule},
+    exit::{Exit, Failure},
+};
+use iosdb_client::{Completion, Pipeline, PipelineOptions};
+use iosdb_core::{
+    client::{Ask, ClientOptions, OperationId, Outcome, WhyUnknown},
+    time::{Span, Time},
+};
+use iosdb_store::{Operation, request::encode};
+use std::collections::{BTreeMap, BTreeSet};
+
+pub const PREFIX: &str = "bench/";
+/// Enough sessions that the excess load reaches the cluster, and does not wait in the clients.
+const SESSIONS: usize = 64;
+const CONNECTIONS: usize = 8;
+/// Clients that measure the capacity: enough to keep the bottleneck busy, too few to overload it.
+const CAPACITY_CLIENTS: usize = 8;
+const CAPACITY_WARM_UP: Span = Span::secs(1);
+const CAPACITY_TIMEOUT: Span = Span::secs(10);
+
+/// Writes whose outcome was reported wrongly.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Audit {
+    /// Reported as not done, but the key exists.
+    pub not_done_but_written: usize,
+    /// Reported as done, but the key does not exist.
+    pub done_but_missing: usize,
+    /// Refused at the only attempt, but reported as unknown.
+    pub refused_but_unknown: usize,
+}
+
+/// The outcomes of all writes, by their numbers.
+#[derive(Default)]
+struct Outcomes {
+    done: Vec<u64>,
+    not_done: Vec<u64>,
+    refused_but_unknown: usize,
+}
+
+pub struct Writers {
+    pipeline: Pipeline,
+    value: Vec<u8>,
+    /// The number of the next write.
+    next: u64,
+    outcomes: Outcomes,
+}
+
+impl Writers {
+    pub fn new(endpoints: &[String], client: ClientOptions, value_size: usize) -> Result<Self, Failure> {
+        let options = PipelineOptions { sessions: SESSIONS, connections: CONNECTIONS, client };
+        let pipeline = Pipeline::new(endpoints, options).map_err(|error| Failure::system("make a client", error))?;
+        Ok(Self { pipeline, value: vec![b'x'; value_size], next: 0, outcomes: Outcomes::default() })
+    }
+
+    /// The writes per second of a closed loop.
+    pub fn capacity(&mut self, window: Span) -> Result<f64, Failure> {
+        let free = [self.pipeline.now(); CAPACITY_CLIENTS].into();
+        let schedule = Schedule::Closed { free, interval: Span::ZERO };
+        match self.run(schedule, CAPACITY_WARM_UP, window, CAPACITY_TIMEOUT)? {
+            measured if measured.done_in_window > 0 => Ok(measured.per_second()),
+            _ => Err(Failure::new(Exit::Error, "no write succeeded: raise --mbits, or lower --value-size")),
+        }
+    }
+
+    /// Offers `rate` writes per second, whatever their outcomes. Queues may grow until the first timeouts, so the
+    /// window begins only then.
+    pub fn offer(&mut self, rate: u64, window: Span, timeout: Span) -> Result<Measurement, Failure> {
+        let schedule = Schedule::Open { begin: self.pipeline.now(), rate, next: 0, free: u32::MAX };
+        self.run(schedule, timeout, window, timeout)
+    }
+
+    /// Compares all outcomes with the keys that exist.
+    pub fn audit(&self, keys: &[Vec<u8>]) -> Audit {
+        self.outcomes.audit(keys)
+    }
+
+    /// Writes until the end of the window, and waits for all outcomes.
+    fn run(
+        &mut self,
+        mut schedule: Schedule,
+        warm_up: Span,
+        span: Span,
+        timeout: Span,
+    ) -> Result<Measurement, Failure> {
+        let since = self.pipeline.now() + warm_up;
+        let window = since..since + span;
+        let mut measured = Measurement { window: span, ..Measurement::new(0) };
+        let mut pending: BTreeMap<OperationId, (u64, Time)> = BTreeMap::new();
+        let next_due = |schedule: &Schedule| schedule.next_due().filter(|due| *due < window.end);
+        while next_due(&schedule).is_some() || !pending.is_empty() {
+            let now = self.pipeline.now();
+            while let Some(due) = next_due(&schedule).filter(|due| *due <= now) {
+                schedule.begin();
+                let put = encode(&[Operation::put(&key(self.next), &self.value)]).expect("it is within the limits");
+                pending.insert(self.pipeline.submit(Ask::Write, put, due + timeout), (self.next, due));
+                self.next += 1;
+            }
+            self.pipeline.turn(next_due(&schedule)).map_err(|error| Failure::system("wait for answers", error))?;
+            for completion in self.pipeline.completions() {
+                let (number, due) = pending.remove(&completion.operation).expect("each write ends once");
+                schedule.end(completion.at);
+                self.outcomes.add(number, &completion);
+                let is_done = matches!(completion.outcome, Outcome::Done { .. });
+                measured.done_in_window += u64::from(is_done && window.contains(&completion.at));
+                if window.contains(&due) {
+                    measured.record(false, completion.at.since(due), &completion);
+                }
+            }
+        }
+        Ok(measured)
+    }
+}
+
+impl Outcomes {
+    fn add(&mut self, number: u64, completion: &Completion) {
+        match completion.outcome {
+            Outcome::Done { .. } => self.done.push(number),
+            Outcome::NotDone { .. } => self.not_done.push(number),
+            Outcome::Unknown { why: WhyUnknown::Refused(_) } if completion.tries == 1 => self.refused_but_unknown += 1,
+            Outcome::Unknown { .. } => {}
+        }
+    }
+
+    fn audit(&self, keys: &[Vec<u8>]) -> Audit {
+        let keys: BTreeSet<&Vec<u8>> = keys.iter().collect();
+        let existing = |numbers: &[u64]| numbers.iter().filter(|number| keys.contains(&key(**number))).count();
+        Audit {
+            not_done_but_written: existing(&self.not_done),
+            done_but_missing: self.done.len() - existing(&self.done),
+            refused_but_unknown: self.refused_but_unknown,
+        }
+    }
+}
+
+fn key(number: u64) -> Vec<u8> {
+    format!("{PREFIX}{number}").into_bytes()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_audit_finds_keys_that_contradict_their_outcomes() {
+        let outcomes = Outcomes { done: vec![1, 2], not_done: vec![3, 4], refused_but_unknown: 0 };
+        assert_eq!(outcomes.audit(&[1, 2, 5].map(key)), Audit::default());
+        let wrong = Audit { not_done_but_written: 2, done_but_missing: 1, refused_but_unknown: 0 };
+        assert_eq!(outcomes.audit(&[1, 3, 4].map(key)), wrong);
+    }
+}

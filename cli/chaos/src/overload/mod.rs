@@ -1,0 +1,143 @@
+//! `ios-chaos overload`: offers a cluster up to ten times the writes that its links or disks can carry.
+//!
+//! A temporary cluster runs behind a bottleneck ([`cluster`]). A few clients in a closed loop measure its capacity.
+//! Then each step is an open loop at a multiple of that capacity ([`load`]), while another client refreshes a lease. At
+//! the end the keys are read back, and compared with what the writers were told. [`report`] judges the steps, and
+//! [`plot`] draws them.
+
+mod cluster;
+mod load;
+mod report;
+mod plot;
+
+use clap::{Args, ValueEnum};
+use cluster::NarrowCluster;
+use iosdb::{
+    bench::local::TempDir,
+    connection::client_options,
+    exit::{Exit, Failure},
+    options::Global,
+    output::notice,
+};
+use iosdb_client::{Store, StoreError};
+use iosdb_core::{ids::LeaseId, time::Span};
+use iosdb_net::clock::Clock;
+use load::Writers;
+use report::{Refreshes, Report, Step};
+use std::{
+    fs,
+    path::PathBuf,
+    sync::mpsc::{Receiver, RecvTimeoutError, channel},
+    time::Duration,
+};
+
+/// The offered load of each step, as a multiple of the capacity.
+const LOADS: [f64; 5] = [0.5, 1.0, 2.0, 5.0, 10.0];
+const LEASE_TTL: Span = Span::secs(10);
+const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
+/// Time limit for an answer without a bottleneck: from a new cluster, and after the last step.
+const ANSWERED_WITHIN: Span = Span::secs(60);
+
+#[derive(Args, Clone, Debug)]
+pub struct BenchOverload {
+    /// The resource that is limited
+    #[arg(long, value_name = "KIND", default_value = "link")]
+    pub bottleneck: Bottleneck,
+    /// Throughput of the bottleneck in Mbit/s
+    #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=1000))]
+    pub mbits: u64,
+    /// Size of a value in bytes
+    #[arg(long, value_name = "BYTES", default_value_t = 32_768)]
+    #[arg(value_parser = iosdb::options::size::<1024, 1_000_000>)]
+    pub value_size: u32,
+    /// Seconds to measure each step. A warm-up as long as --timeout comes first, in which the queues fill
+    #[arg(long, value_name = "S", default_value_t = 5, value_parser = iosdb::options::seconds::<600>)]
+    pub seconds: u32,
+    /// Draw goodput and latency into this SVG file
+    #[arg(long, value_name = "FILE")]
+    pub plot: Option<PathBuf>,
+    /// Directory for the data of the temporary cluster; a subdirectory is created and removed
+    #[arg(long, value_name = "DIR", default_value = ".")]
+    pub data: PathBuf,
+}
+
+#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Bottleneck {
+    /// Each direction between two members
+    Link,
+    /// The disk of each member; needs a C compiler
+    Disk,
+}
+
+/// Runs the benchmark. The exit code is [`Exit::Unhealthy`] if the cluster did not withstand the load.
+pub fn overload(global: &Global, bench: &BenchOverload) -> Result<Exit, Failure> {
+    if !global.endpoints.is_empty() || global.config.is_some() {
+        let message = "this benchmark starts a cluster of its own: leave out --endpoints and --config";
+        return Err(Failure::new(Exit::Usage, message));
+    }
+    let directory = TempDir::create(&bench.data)?;
+    let mut cluster = NarrowCluster::start(bench.bottleneck, directory.path())?;
+    let report = measure(global, bench, &mut cluster).or_else(|failure| cluster.check().and(Err(failure)))?;
+    report.print(global)?;
+    if let Some(path) = &bench.plot {
+        let svg = plot::draw(&report).map_err(|error| Failure::system("draw the plot", error))?;
+        fs::write(path, svg).map_err(|error| Failure::system(&format!("write {}", path.display()), error))?;
+    }
+    match report.objections() {
+        objections if objections.is_empty() => Ok(Exit::Ok),
+        objections => Err(Failure::new(Exit::Unhealthy, objections.join("; "))),
+    }
+}
+
+fn measure(global: &Global, bench: &BenchOverload, cluster: &mut NarrowCluster) -> Result<Report, Failure> {
+    let endpoints = cluster.endpoints();
+    let store = |timeout| Store::new(&endpoints, timeout).map_err(|error| Failure::system("make a client", error));
+    let (reader, refresher) = (store(ANSWERED_WITHIN)?, store(LEASE_TTL)?);
+    reader.put(b"begin", b"").map_err(unanswered)?;
+    let mut writers = Writers::new(&endpoints, client_options(global), bench.value_size as usize)?;
+    let window = Span::secs(bench.seconds.into());
+    cluster.limit(Some(bench.mbits * 1_000_000 / 8))?;
+    let capacity = writers.capacity(window)?;
+    cluster.check_limit()?;
+    let lease = refresher.grant(LEASE_TTL).map_err(unanswered)?;
+    let mut steps = Vec::new();
+    for load in LOADS {
+        let offered = (load * capacity).ceil() as u64;
+        notice(format_args!("{load} times the capacity: {offered} writes per second"));
+        let before = cluster.round();
+        let (stop, stopped) = channel();
+        let (written, refreshes) = std::thread::scope(|scope| {
+            let refresher = &refresher;
+            let refreshing = scope.spawn(move || refresh(refresher, lease, &stopped));
+            let written = writers.offer(offered, window, global.timeout);
+            drop(stop);
+            (written, refreshing.join().expect("refreshing does not panic"))
+        });
+        cluster.check()?;
+        // A leader that has stepped down counts even if no candidate has begun a round yet.
+        let elections = cluster.round().saturating_sub(before).max(u64::from(!cluster.has_leader()));
+        steps.push(Step { load, offered, writes: written?, refreshes, elections });
+    }
+    cluster.limit(None)?;
+    // Writes that are still queued take effect before this one.
+    reader.put(b"end", b"").map_err(unanswered)?;
+    let audit = writers.audit(&reader.range(load::PREFIX.as_bytes()).keys().map_err(unanswered)?);
+    let limited = if bench.bottleneck == Bottleneck::Link { "links" } else { "disks" };
+    let setup = format!("{limited} of {} Mbit/s, values of {} bytes", bench.mbits, bench.value_size);
+    Ok(Report { setup: format!("{setup}, timeout {}", global.timeout), capacity, steps, audit })
+}
+
+/// Refreshes the lease until the sender of `stopped` is dropped.
+fn refresh(store: &Store, lease: LeaseId, stopped: &Receiver<()>) -> Refreshes {
+    let (mut refreshes, mut clock) = (Refreshes::default(), Clock::default());
+    while stopped.recv_timeout(REFRESH_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+        let begun = clock.now();
+        refreshes.failed += u64::from(!matches!(store.refresh(lease), Ok(true)));
+        refreshes.slowest = refreshes.slowest.max(clock.now().since(begun));
+    }
+    refreshes
+}
+
+fn unanswered(error: StoreError) -> Failure {
+    Failure::new(Exit::Error, format!("the cluster does not answer without load: {error}"))
+}

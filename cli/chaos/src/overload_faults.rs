@@ -1,0 +1,89 @@
+//! Faults of overload: a burst of large values, alone, over narrow links, or onto slow disks.
+
+use crate::{
+    claim_rules::BURST,
+    outcome::{FaultOutcome, RunError, failed},
+    slow_disk::SlowDisks,
+    test_cluster::{ANSWERED_WITHIN, TestCluster, no_effect, skipped, took_effect},
+};
+use iosdb::output::format_span;
+use iosdb_client::BlockingClient;
+use iosdb_core::client::{Ask, ClientOptions, Outcome};
+use iosdb_store::{Operation, request::encode};
+use rand::Rng;
+use std::ops::RangeInclusive;
+
+/// The bytes of one large value.
+const VALUE: RangeInclusive<usize> = 50_000..=250_000;
+/// The bytes of a burst without a bottleneck. The watchers keep all values until the end of the run.
+const BURST_BYTES: usize = 4_000_000;
+/// The bytes per second of a narrow link or a slow disk. A burst has as many bytes as it passes in one second.
+const BOTTLENECK: RangeInclusive<u64> = 1_000_000..=2_500_000;
+
+/// Writes many large values at once.
+pub fn burst(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
+    match write_burst(cluster, BURST_BYTES)? {
+        (0, burst) => no_effect(burst),
+        (_, burst) => took_effect(burst),
+    }
+}
+
+/// Limits the bandwidth of all links, and writes a burst.
+pub fn narrow_link(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
+    let (rate, before) = (cluster.rng.random_range(BOTTLENECK), cluster.relay.stats().throttled);
+    cluster.relay.limit(Some(rate));
+    let (_, burst) = write_burst(cluster, rate as usize)?;
+    match cluster.relay.stats().throttled - before {
+        0 => no_effect("nothing was sent"),
+        bytes => took_effect(format!("{bytes} bytes passed links of {} kB/s; {burst}", rate / 1000)),
+    }
+}
+
+/// Limits the throughput of all disks, and writes a burst.
+pub fn slow_disk(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
+    let disks = match SlowDisks::prepare(cluster.members.root(), cluster.members.ids()) {
+        Ok(disks) => disks,
+        Err(why) => return skipped(why),
+    };
+    for id in cluster.members.ids() {
+        cluster.stop(id)?;
+        cluster.start_in(id, &disks.environment(id))?;
+        cluster.await_recovery()?;
+    }
+    let rate = cluster.rng.random_range(BOTTLENECK);
+    disks.limit(Some(rate))?;
+    let written = write_burst(cluster, rate as usize);
+    // The members keep the library until their next start. Without a limit, it does nothing.
+    disks.limit(None)?;
+    let (_, burst) = written?;
+    match disks.throttled()? {
+        0 => no_effect("no write was slowed down: a statically linked program ignores LD_PRELOAD"),
+        bytes => took_effect(format!("{bytes} bytes went to disks of {} kB/s; {burst}", rate / 1000)),
+    }
+}
+
+/// Writes about `bytes` bytes at once and waits for all outcomes. Returns the number of values that were written, and
+/// a description.
+fn write_burst(cluster: &mut TestCluster, bytes: usize) -> Result<(usize, String), RunError> {
+    let value = vec![b'x'; cluster.rng.random_range(VALUE)];
+    let count = bytes / value.len();
+    let put = encode(&[Operation::put(BURST, &value)]).expect("it is within the limits");
+    let client = BlockingClient::new(&cluster.members.endpoints(), ClientOptions::default());
+    let mut client = client.map_err(|error| failed("make a client", error))?;
+    let begun = cluster.now();
+    (0..count).for_each(|_| _ = client.start(Ask::Write, put.clone(), ANSWERED_WITHIN));
+    let mut outcomes = Vec::new();
+    while outcomes.len() < count {
+        client.turn(None).map_err(|error| failed("wait for answers", error))?;
+        outcomes.extend(std::iter::from_fn(|| client.take_any()).map(|(_, outcome)| outcome));
+    }
+    let took = format_span(cluster.now().since(begun));
+    client.close(ANSWERED_WITHIN).map_err(|error| failed("close a client", error))?;
+    let done = outcomes.iter().filter(|outcome| matches!(outcome, Outcome::Done { .. })).count();
+    let burst = format!("{done} of {count} values of {} kB written in {took}", value.len() / 1000);
+    // A cluster may refuse a write, but it must answer.
+    if outcomes.iter().any(|outcome| matches!(outcome, Outcome::Unknown { .. })) {
+        return Err(RunError::Violation(format!("writes of a burst got no answer: {burst}")));
+    }
+    Ok((done, burst))
+}

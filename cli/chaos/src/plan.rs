@@ -1,0 +1,213 @@
+//! The faults and their order: each cycle has every fault once, shuffled by the seed.
+
+use iosdb_core::spelling::nearest;
+use rand::seq::SliceRandom;
+use rand_chacha::ChaCha8Rng;
+use std::fmt;
+
+/// The chosen faults, without duplicates and in the order of [`Fault::ALL`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Faults(pub Vec<Fault>);
+
+/// A fault of real processes, networks, files, disks or clocks.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Fault {
+    /// One process is killed with SIGKILL and restarted.
+    Kill,
+    /// All processes are killed at once and restarted.
+    KillAll,
+    /// One process is paused with SIGSTOP.
+    Pause,
+    /// One process is stopped gracefully and restarted.
+    Stop,
+    /// The network is split into two groups.
+    Partition,
+    /// One member cannot send to others, or cannot receive from them.
+    OneWay,
+    /// All messages between members are held back and arrive late.
+    Stall,
+    /// Links have delay, jitter and little bandwidth.
+    Slow,
+    /// Connections between members are closed again and again.
+    Reset,
+    /// Bits in the files of a stopped member are flipped.
+    Flip,
+    /// A log file of a stopped member is deleted.
+    LostSegment,
+    /// The directory of a member is replaced by an old copy.
+    OldCopy,
+    /// The directory of a member is missing, empty or newly formatted.
+    Emptied,
+    /// The directory of a member is deleted, and an empty one gets its vote.
+    LostDisk,
+    /// The disk of a member is full.
+    FullDisk,
+    /// A write or a sync of a member fails.
+    DiskError,
+    /// Each sync of a member takes more than a second.
+    StuckSync,
+    /// The clock of the leader jumps forward or back.
+    ClockJump,
+    /// Many large values are written at once.
+    Burst,
+    /// A burst meets links with little bandwidth.
+    NarrowLink,
+    /// A burst meets disks with little throughput.
+    SlowDisk,
+}
+
+use Fault::*;
+
+impl Fault {
+    pub const ALL: [Fault; 21] = [
+        Kill,
+        KillAll,
+        Pause,
+        Stop,
+        Partition,
+        OneWay,
+        Stall,
+        Slow,
+        Reset,
+        Flip,
+        LostSegment,
+        OldCopy,
+        Emptied,
+        LostDisk,
+        FullDisk,
+        DiskError,
+        StuckSync,
+        ClockJump,
+        Burst,
+        NarrowLink,
+        SlowDisk,
+    ];
+
+    /// Whether it only signals processes, and leaves their network and files alone.
+    pub fn stops_processes(self) -> bool {
+        matches!(self, Kill | KillAll | Pause | Stop)
+    }
+
+    /// The name on the command line and in reports.
+    pub fn name(self) -> &'static str {
+        match self {
+            Kill => "kill",
+            KillAll => "kill-all",
+            Pause => "pause",
+            Stop => "stop",
+            Partition => "partition",
+            OneWay => "one-way",
+            Stall => "stall",
+            Slow => "slow",
+            Reset => "reset",
+            Flip => "flip",
+            LostSegment => "lost-segment",
+            OldCopy => "old-copy",
+            Emptied => "emptied",
+            LostDisk => "lost-disk",
+            FullDisk => "full-disk",
+            DiskError => "disk-error",
+            StuckSync => "stuck-sync",
+            ClockJump => "clock-jump",
+            Burst => "burst",
+            NarrowLink => "narrow-link",
+            SlowDisk => "slow-disk",
+        }
+    }
+}
+
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.name())
+    }
+}
+
+/// Parses a comma-separated list of names, or `all`.
+pub fn parse_faults(text: &str) -> Result<Faults, String> {
+    if text == "all" {
+        return Ok(Faults(Fault::ALL.to_vec()));
+    }
+    let mut faults = Vec::new();
+    for name in text.split(',') {
+        let Some(fault) = Fault::ALL.into_iter().find(|fault| fault.name() == name) else {
+            let names = Fault::ALL.map(Fault::name);
+            let hint = nearest(name, names).map_or(String::new(), |near| format!(" Did you mean {near}?"));
+            return Err(format!("unknown fault \"{name}\".{hint} Choose \"all\", or some of: {}", names.join(", ")));
+        };
+        faults.push(fault);
+    }
+    faults.sort();
+    faults.dedup();
+    Ok(Faults(faults))
+}
+
+/// Yields the faults in shuffled cycles.
+#[derive(Debug)]
+pub struct Plan {
+    faults: Vec<Fault>,
+    left: Vec<Fault>,
+    /// The number of cycles that may still begin; `None` for no limit.
+    cycles: Option<u32>,
+}
+
+impl Plan {
+    /// A plan of `cycles` cycles, or without end for `None`.
+    pub fn new(faults: &Faults, cycles: Option<u32>) -> Self {
+        Self { faults: faults.0.clone(), left: Vec::new(), cycles }
+    }
+
+    /// The next fault; `None` after the last cycle.
+    pub fn next(&mut self, rng: &mut ChaCha8Rng) -> Option<Fault> {
+        if self.left.is_empty() {
+            if let Some(cycles) = &mut self.cycles {
+                *cycles = cycles.checked_sub(1)?;
+            }
+            self.left = self.faults.clone();
+            self.left.shuffle(rng);
+        }
+        self.left.pop()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rand_chacha::rand_core::SeedableRng;
+
+    fn draw(seed: u64, count: usize) -> Vec<Fault> {
+        let mut rng = ChaCha8Rng::seed_from_u64(seed);
+        let mut plan = Plan::new(&Faults(Fault::ALL.to_vec()), None);
+        (0..count).map(|_| plan.next(&mut rng).unwrap()).collect()
+    }
+
+    #[test]
+    fn a_cycle_has_every_fault_once_in_seeded_order() {
+        let drawn = draw(3, 2 * Fault::ALL.len());
+        for cycle in drawn.chunks(Fault::ALL.len()) {
+            let mut cycle = cycle.to_vec();
+            cycle.sort();
+            assert_eq!(cycle, Fault::ALL);
+        }
+        assert_eq!(drawn, draw(3, 2 * Fault::ALL.len()));
+        assert_ne!(drawn, draw(4, 2 * Fault::ALL.len()));
+    }
+
+    #[test]
+    fn a_plan_ends_after_its_cycles() {
+        let mut rng = ChaCha8Rng::seed_from_u64(1);
+        let mut plan = Plan::new(&parse_faults("kill,slow,kill").unwrap(), Some(2));
+        let mut drawn = Vec::from_iter(std::iter::from_fn(|| plan.next(&mut rng)));
+        drawn.sort();
+        assert_eq!(drawn, [Kill, Kill, Slow, Slow]);
+    }
+
+    #[test]
+    fn a_misspelt_fault_is_reported_with_a_suggestion() {
+        let why = parse_faults("kill,partitoin").unwrap_err();
+        assert!(
+            why.contains("\"partitoin\"") && why.contains("mean partition?") && why.contains("clock-jump"),
+            "{why}"
+        );
+        assert_eq!(parse_faults("all"), Ok(Faults(Fault::ALL.to_vec())));
+    }
+}

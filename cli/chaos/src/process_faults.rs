@@ -1,0 +1,70 @@
+//! Process faults: members are killed, paused or stopped.
+
+use crate::{
+    outcome::{FaultOutcome, RunError},
+    test_cluster::{TestCluster, took_effect},
+};
+use iosdb_core::time::Span;
+use rustix::process::Signal;
+
+const KILL: i32 = 9;
+/// Shortest and longest time between the end of a process and its restart.
+const DOWNTIME: (Span, Span) = (Span::millis(100), Span::millis(2500));
+/// Shortest and longest pause: from less than one election timeout to several.
+const PAUSE: (Span, Span) = (Span::millis(300), Span::millis(3000));
+
+/// Kills one member and restarts it.
+pub fn kill(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
+    let id = cluster.pick_member();
+    let victim = cluster.describe(id);
+    killed(cluster, id)?;
+    let downtime = cluster.wait_between(DOWNTIME.0, DOWNTIME.1)?;
+    cluster.start(id)?;
+    took_effect(format!("{victim}, ended by SIGKILL, was away for {downtime}"))
+}
+
+/// Kills all members and restarts them.
+pub fn kill_all(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
+    cluster.members.ids().try_for_each(|id| killed(cluster, id))?;
+    let downtime = cluster.wait_between(DOWNTIME.0, DOWNTIME.1)?;
+    cluster.members.ids().try_for_each(|id| cluster.start(id))?;
+    took_effect(format!("all members, ended by SIGKILL, were away for {downtime}"))
+}
+
+/// Kills a member. It is a violation if the member has ended before.
+pub fn killed(cluster: &mut TestCluster, id: u8) -> Result<(), RunError> {
+    match cluster.members.get_mut(id).kill() {
+        Some(KILL) => Ok(()),
+        other => Err(RunError::Violation(format!("n{id} ended before it was killed (signal {other:?})"))),
+    }
+}
+
+/// Pauses one member with SIGSTOP, and continues it.
+pub fn pause(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
+    let id = cluster.pick_member();
+    let victim = cluster.describe(id);
+    cluster.members.get(id).signal(Signal::STOP)?;
+    cluster
+        .require(Span::secs(5), &format!("n{id} stands still"), |cluster| process_state(cluster, id) == Some('T'))?;
+    let paused = cluster.wait_between(PAUSE.0, PAUSE.1);
+    cluster.members.get(id).signal(Signal::CONT)?;
+    took_effect(format!("{victim} was paused for {}", paused?))
+}
+
+/// The state of a process in `/proc`; `T` means paused.
+fn process_state(cluster: &TestCluster, id: u8) -> Option<char> {
+    let pid = cluster.members.get(id).pid()?.as_raw_nonzero();
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    // The field before the state is a name in brackets, which may contain anything.
+    stat.rsplit_once(") ")?.1.chars().next()
+}
+
+/// Stops one member gracefully and restarts it.
+pub fn stop(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
+    let id = cluster.pick_member();
+    let victim = cluster.describe(id);
+    cluster.stop(id)?;
+    let downtime = cluster.wait_between(DOWNTIME.0, DOWNTIME.1)?;
+    cluster.start(id)?;
+    took_effect(format!("{victim} stopped with exit code 0 and was away for {downtime}"))
+}

@@ -1,0 +1,203 @@
+//! The report of a run, as text and as JSON.
+
+use crate::{claim_rules::ClaimCounts, load::Counts, outcome::FaultOutcome, plan::Fault};
+use iosdb::{
+    exit::Failure,
+    options::{Format, Global},
+    output::{columns, data, line},
+};
+use iosdb_checker::{
+    history::History,
+    linearize::{Verdict, judge},
+};
+use iosdb_core::time::{Span, Time};
+use serde_json::{Value, json};
+use std::path::PathBuf;
+
+/// One injected fault with its times and its outcome.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Round {
+    pub fault: Fault,
+    pub began: Time,
+    /// The time when the cluster had recovered.
+    pub over: Time,
+    pub outcome: FaultOutcome,
+}
+
+/// The verdict on a run.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum End {
+    /// All checks succeeded.
+    Ok,
+    /// A check failed, or could not be decided.
+    Violation(String),
+    /// All checks succeeded, but `--require-all` was given and some faults had no effect.
+    Incomplete(String),
+    /// The user stopped the run early; all checks so far succeeded.
+    Stopped,
+}
+
+/// The results of a finished run.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Report {
+    pub seed: u64,
+    /// The number of members.
+    pub nodes: u8,
+    /// The time from the first fault to the last recovery.
+    pub lasted: Span,
+    /// The faults that were chosen on the command line.
+    pub faults: Vec<Fault>,
+    /// The injected faults in order.
+    pub rounds: Vec<Round>,
+    pub counts: Counts,
+    /// The longest time without an answer that needs a quorum, and the time when it ended.
+    pub longest_gap: (Span, Time),
+    /// The longest time from the end of a fault until clients were answered again.
+    pub longest_recovery: Span,
+    /// The number of keys that were put once and checked at the end.
+    pub kept: usize,
+    /// The number of changes that every watch got.
+    pub watched: usize,
+    pub claimed: ClaimCounts,
+    /// The result of the linearizability check, as a sentence.
+    pub judged: String,
+    pub end: End,
+    /// The directory with data, logs and history; `None` if it was removed.
+    pub kept_in: Option<PathBuf>,
+}
+
+/// The number of attempts and effects of one fault, and the text of its last outcome.
+struct FaultSummary<'r> {
+    tried: usize,
+    took_effect: usize,
+    last: &'r str,
+}
+
+/// Checks that a history is linearizable, and describes the result. An error means that it is not, or that this cannot
+/// be decided.
+pub fn check_history(history: &History) -> Result<String, String> {
+    let operations = history.operations().len();
+    match judge(history) {
+        Verdict::Ok { layer, .. } => Ok(format!("{operations} operations are linearizable, by {layer}")),
+        Verdict::Illegal(illegal) => Err(format!("the history is not linearizable: {}", illegal.describe(history))),
+        Verdict::Unknown { why } => Err(format!("it cannot be decided whether the history is linearizable: {why}")),
+    }
+}
+
+impl Report {
+    /// The faults without any proven effect, each with the reason.
+    pub fn ineffective_faults(&self) -> Vec<String> {
+        let without =
+            self.faults.iter().map(|fault| (fault, self.tried(*fault))).filter(|(_, tried)| tried.took_effect == 0);
+        without.map(|(fault, tried)| format!("{fault} ({})", tried.last)).collect()
+    }
+
+    pub fn print(&self, global: &Global) -> Result<(), Failure> {
+        match global.output.unwrap_or(Format::Table) {
+            Format::Json => line(self.to_json()),
+            Format::Table | Format::Wide | Format::Simple => data(self.to_text().as_bytes()),
+        }
+    }
+
+    fn tried(&self, fault: Fault) -> FaultSummary<'_> {
+        let rounds = || self.rounds.iter().filter(|round| round.fault == fault);
+        let tried = rounds().filter(|round| !matches!(round.outcome, FaultOutcome::Skipped(_))).count();
+        let took_effect = rounds().filter(|round| matches!(round.outcome, FaultOutcome::TookEffect(_))).count();
+        let last = rounds().next_back().map_or("not reached", |round| match &round.outcome {
+            FaultOutcome::TookEffect(text) | FaultOutcome::NoEffect(text) | FaultOutcome::Skipped(text) => text,
+        });
+        FaultSummary { tried, took_effect, last }
+    }
+
+    /// The number of injected faults, without skipped ones.
+    fn faults_tried(&self) -> usize {
+        self.rounds.iter().filter(|round| !matches!(round.outcome, FaultOutcome::Skipped(_))).count()
+    }
+
+    /// The fault during or after which the longest time without an answer ended.
+    fn gap_cause(&self) -> Option<Fault> {
+        let ended = self.longest_gap.1;
+        self.rounds.iter().rfind(|round| round.began <= ended).map(|round| round.fault)
+    }
+
+    fn to_text(&self) -> String {
+        let row = |fault: &Fault| {
+            let FaultSummary { tried, took_effect, last } = self.tried(*fault);
+            vec![fault.to_string(), tried.to_string(), took_effect.to_string(), last.to_owned()]
+        };
+        let rows: Vec<Vec<String>> = self.faults.iter().map(row).collect();
+        let Counts { done, not_done, unknown } = self.counts;
+        let gap_cause = self.gap_cause().map_or(String::new(), |fault| format!(", at {fault}"));
+        let ClaimCounts { turns, refused_writes, leases } = self.claimed;
+        let mut text = columns(&["FAULT", "TRIED", "TOOK EFFECT", "LAST"], &rows);
+        text += &format!(
+            "\n{} members, {} faults in {}, seed {}\noperations: {done} done, {not_done} not done, {unknown} unknown\n\
+             longest time without an answer: {}{gap_cause}; after the end of a fault: {}\n\
+             keys that were acknowledged and never written again: {}\n\
+             changes that a watch at each member got: {}\n\
+             locks taken: {turns}; writes after their release, all refused: {refused_writes}; leases: {leases}\n\
+             history: {}\n",
+            self.nodes,
+            self.faults_tried(),
+            seconds(self.lasted),
+            self.seed,
+            seconds(self.longest_gap.0),
+            seconds(self.longest_recovery),
+            self.kept,
+            self.watched,
+            self.judged,
+        );
+        text += &match &self.end {
+            End::Ok => "verdict: ok\n".to_owned(),
+            End::Stopped => "verdict: ok as far as it went; stopped early\n".to_owned(),
+            End::Incomplete(why) => format!("verdict: faults without effect: {why}\n"),
+            End::Violation(why) => format!("verdict: VIOLATION: {why}\n"),
+        };
+        if let Some(kept_in) = &self.kept_in {
+            text += &format!("directories, logs and history.jsonl are in {}\n", kept_in.display());
+        }
+        text
+    }
+
+    fn to_json(&self) -> Value {
+        let fault = |fault: &Fault| {
+            let FaultSummary { tried, took_effect, last } = self.tried(*fault);
+            json!({"name": fault.name(), "tried": tried, "bitten": took_effect, "last": last})
+        };
+        let (verdict, why) = match &self.end {
+            End::Ok => ("ok", None),
+            End::Stopped => ("stopped", None),
+            End::Incomplete(why) => ("toothless", Some(why)),
+            End::Violation(why) => ("violation", Some(why)),
+        };
+        json!({
+            "seed": self.seed,
+            "members": self.nodes,
+            "lasted_ns": self.lasted.0,
+            "faults": self.faults.iter().map(fault).collect::<Vec<_>>(),
+            "rounds": self.faults_tried(),
+            "done": self.counts.done,
+            "not_done": self.counts.not_done,
+            "unknown": self.counts.unknown,
+            "longest_gap_ns": self.longest_gap.0.0,
+            "longest_gap_at": self.gap_cause().map(Fault::name),
+            "longest_recovery_ns": self.longest_recovery.0,
+            "kept": self.kept,
+            "watched": self.watched,
+            "locks": self.claimed.turns,
+            "refused_writes": self.claimed.refused_writes,
+            "leases": self.claimed.leases,
+            "judged": self.judged,
+            "verdict": verdict,
+            "why": why,
+            "kept_in": self.kept_in,
+        })
+    }
+}
+
+pub fn seconds(span: Span) -> String {
+    format!("{:.1} s", span.0 as f64 / 1e9)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,234 @@
+//! One run with faults, from the start of the cluster to the verdict.
+
+use crate::{
+    arguments::Chaos,
+    claim_rules::Disturbance,
+    clock_faults, data_faults, disk_faults,
+    load::{Load, Observations},
+    lost_disk,
+    members::{Members, own_address, peer_addresses},
+    network_faults,
+    outcome::{FaultOutcome, RunError},
+    overload_faults,
+    plan::{Fault, Plan},
+    process_faults,
+    relay::Relay,
+    report::{End, Report, Round, check_history, seconds},
+    test_cluster::TestCluster,
+};
+use iosdb::{
+    exit::{Exit, Failure},
+    options::Global,
+    output::notice,
+    signals::stop_flag,
+    temp_dir,
+};
+use iosdb_core::time::Time;
+use iosdb_net::clock::unix_ns;
+use rand::Rng;
+use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
+use std::{
+    fs,
+    net::Ipv4Addr,
+    path::{Path, PathBuf},
+};
+
+/// The file with the history of the clients: one event per line, in the format of `sim check`.
+const HISTORY: &str = "history.jsonl";
+/// Small segments and frequent snapshots, so that a short run uses many of both.
+const SETTINGS: &str = "\
+[node]
+participant_read = true
+snapshot_interval = 3000
+
+[journal]
+segment_bytes = 1048576
+segment_records = 1024
+";
+
+/// Runs `ios-chaos` and prints its report. The exit code is [`Exit::Error`] unless all checks succeeded.
+pub fn run(global: &Global, chaos: &Chaos) -> Result<Exit, Failure> {
+    // Two simultaneous runs need different addresses, even with the same seed.
+    let mut address_rng = ChaCha8Rng::seed_from_u64(unix_ns() ^ (u64::from(std::process::id()) << 40));
+    let seed = chaos.seed.unwrap_or_else(|| address_rng.random_range(0..1_000_000));
+    let root = make_root(chaos)?;
+    notice(format_args!("chaos with seed {seed}, {} members, in {}", chaos.nodes, root.display()));
+    let mut cluster = match set_up(chaos, seed, &root, &mut address_rng) {
+        Ok(cluster) => cluster,
+        Err(RunError::Failed(failure)) => return Err(failure),
+        Err(RunError::Stopped) => return Ok(Exit::Error),
+        Err(RunError::Violation(why)) => {
+            return Err(Failure::new(Exit::Error, format!("{why}; see {}", root.display())));
+        }
+    };
+    let began = cluster.now();
+    let mut rounds = Vec::new();
+    let ended = inject_faults(chaos, &mut cluster, &mut rounds);
+    let report = judge(chaos, seed, cluster, began, rounds, ended)?;
+    report.print(global)?;
+    if report.kept_in.is_none() {
+        fs::remove_dir_all(&root).map_err(|error| Failure::system(&format!("remove {}", root.display()), error))?;
+    }
+    Ok(if report.end == End::Ok { Exit::Ok } else { Exit::Error })
+}
+
+/// Creates the directory for data, logs and the history. An existing one must be empty.
+fn make_root(chaos: &Chaos) -> Result<PathBuf, Failure> {
+    let Some(root) = &chaos.dir else { return temp_dir::create(&std::env::temp_dir(), "ios-chaos") };
+    let unusable = |error| Failure::system(&format!("use {}", root.display()), error);
+    fs::create_dir_all(root).map_err(unusable)?;
+    if fs::read_dir(root).map_err(unusable)?.next().is_some() {
+        let message = format!("{} is not empty; name a new directory for this run", root.display());
+        return Err(Failure::new(Exit::Usage, message));
+    }
+    root.canonicalize().map_err(unusable)
+}
+
+/// Starts the relay, the members and the clients, and waits for the first leader.
+fn set_up(chaos: &Chaos, seed: u64, root: &Path, address_rng: &mut ChaCha8Rng) -> Result<TestCluster, RunError> {
+    let ips: Vec<Ipv4Addr> = (0..chaos.nodes).map(|_| own_address(address_rng)).collect();
+    let relay = Relay::start(&peer_addresses(&ips), own_address(address_rng), seed)
+        .map_err(|error| Failure::system("start the relay", error))?;
+    let mut members = Members::prepare(root, &ips, &relay, SETTINGS)?;
+    members.ids().try_for_each(|id| members.get_mut(id).start(&[]))?;
+    let load = Load::start(chaos, &members.endpoints(), seed)?;
+    let mut cluster = TestCluster::new(members, relay, load, ChaCha8Rng::seed_from_u64(seed), stop_flag()?);
+    cluster.await_first_leader().map(|()| cluster)
+}
+
+/// Injects one fault after the other, until the time is over or the plan is finished.
+fn inject_faults(chaos: &Chaos, cluster: &mut TestCluster, rounds: &mut Vec<Round>) -> Result<(), RunError> {
+    let mut plan = Plan::new(&chaos.faults, chaos.cycles);
+    let first = cluster.now();
+    cluster.await_recovery()?;
+    while chaos.cycles.is_some() || cluster.now() < first + chaos.length {
+        let Some(fault) = plan.next(&mut cluster.rng) else { break };
+        let began = cluster.now();
+        notice(format_args!("{:>8}  {fault}", seconds(began.since(first))));
+        let outcome = inject(fault, cluster)?;
+        cluster.relay.heal();
+        cluster.await_recovery()?;
+        let over = cluster.now();
+        let result = match &outcome {
+            FaultOutcome::TookEffect(proof) => proof.clone(),
+            FaultOutcome::NoEffect(why) => format!("without effect: {why}"),
+            FaultOutcome::Skipped(why) => format!("skipped: {why}"),
+        };
+        notice(format_args!("{:>8}  {fault:13} {result}", seconds(over.since(first))));
+        rounds.push(Round { fault, began, over, outcome });
+    }
+    Ok(())
+}
+
+/// Injects one fault and ends it. Half of the process faults happen on a slow network.
+fn inject(fault: Fault, cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
+    if fault.stops_processes() && cluster.rng.random_bool(0.5) {
+        network_faults::slow_all_links(cluster);
+    }
+    match fault {
+        Fault::Kill => process_faults::kill(cluster),
+        Fault::KillAll => process_faults::kill_all(cluster),
+        Fault::Pause => process_faults::pause(cluster),
+        Fault::Stop => process_faults::stop(cluster),
+        Fault::Partition => network_faults::partition(cluster),
+        Fault::OneWay => network_faults::one_way(cluster),
+        Fault::Stall => network_faults::stall(cluster),
+        Fault::Slow => network_faults::slow(cluster),
+        Fault::Reset => network_faults::reset(cluster),
+        Fault::Flip => data_faults::flip(cluster),
+        Fault::LostSegment => data_faults::lost_segment(cluster),
+        Fault::OldCopy => data_faults::old_copy(cluster),
+        Fault::Emptied => data_faults::emptied(cluster),
+        Fault::LostDisk => lost_disk::lost_disk(cluster),
+        Fault::FullDisk => disk_faults::full_disk(cluster),
+        Fault::DiskError => disk_faults::disk_error(cluster),
+        Fault::StuckSync => disk_faults::stuck_sync(cluster),
+        Fault::ClockJump => clock_faults::clock_jump(cluster),
+        Fault::Burst => overload_faults::burst(cluster),
+        Fault::NarrowLink => overload_faults::narrow_link(cluster),
+        Fault::SlowDisk => overload_faults::slow_disk(cluster),
+    }
+}
+
+/// Stops the load, checks the history and the members, and returns the report.
+fn judge(
+    chaos: &Chaos,
+    seed: u64,
+    mut cluster: TestCluster,
+    began: Time,
+    rounds: Vec<Round>,
+    ended: Result<(), RunError>,
+) -> Result<Report, Failure> {
+    let lasted = cluster.now().since(began);
+    cluster.relay.heal();
+    let observed = cluster.load.finish(ended.is_err())?;
+    let (judged, mut end) = match judge_history(&observed) {
+        Ok(judged) => (judged, End::Ok),
+        Err(why) => ("see the verdict".to_owned(), End::Violation(why)),
+    };
+    if end == End::Ok {
+        end = match ended.and_then(|()| check_all_and_stop(&mut cluster, &observed, &rounds)) {
+            Ok(()) => End::Ok,
+            Err(RunError::Violation(why)) => End::Violation(why),
+            Err(RunError::Stopped) => End::Stopped,
+            Err(RunError::Failed(failure)) => return Err(failure),
+        };
+    }
+    let root = cluster.members.root().to_owned();
+    let mut report = Report {
+        seed,
+        nodes: chaos.nodes,
+        lasted,
+        faults: chaos.faults.0.clone(),
+        rounds,
+        counts: observed.counts,
+        longest_gap: observed.longest_gap,
+        longest_recovery: cluster.longest_recovery,
+        kept: observed.kept,
+        watched: observed.watched.map_or(0, |seen| seen.changes.len()),
+        claimed: observed.claimed.unwrap_or_default().counts(),
+        judged,
+        end,
+        kept_in: chaos.dir.is_some().then(|| root.clone()),
+    };
+    if report.end == End::Ok && chaos.require_all && !report.ineffective_faults().is_empty() {
+        report.end = End::Incomplete(report.ineffective_faults().join("; "));
+    }
+    if matches!(report.end, End::Violation(_)) {
+        report.kept_in = Some(root.clone());
+    }
+    if report.kept_in.is_some() {
+        let path = root.join(HISTORY);
+        let written = fs::write(&path, observed.history.to_string());
+        written.map_err(|error| Failure::system(&format!("write {}", path.display()), error))?;
+    }
+    Ok(report)
+}
+
+/// Judges the history of the clients. Without the changes that the watches got, it has traces of locks and leases.
+fn judge_history(observed: &Observations) -> Result<String, String> {
+    if let Err(why) = &observed.watched {
+        return Ok(format!("not judged: {why}"));
+    }
+    notice(format_args!("checking {} operations", observed.history.operations().len()));
+    check_history(&observed.history)
+}
+
+/// Checks that no acknowledged write is lost, that watches, locks and leases have kept their promises, that all members
+/// reach the same state, and that they stop gracefully.
+fn check_all_and_stop(cluster: &mut TestCluster, observed: &Observations, rounds: &[Round]) -> Result<(), RunError> {
+    if !observed.lost.is_empty() {
+        return Err(RunError::Violation(format!("acknowledged writes are lost: {}", observed.lost.join(", "))));
+    }
+    let (seen, claimed) = (observed.watched.as_ref(), observed.claimed.as_ref());
+    let seen = seen.map_err(|why| RunError::Violation(why.clone()))?;
+    let claimed = claimed.map_err(|why| RunError::Violation(why.clone()))?;
+    let faults = rounds.iter().map(|round| Disturbance {
+        from: round.began,
+        until: round.over,
+        of_clocks: round.fault == Fault::ClockJump,
+    });
+    claimed.check(seen, &faults.collect::<Vec<_>>()).map_err(RunError::Violation)?;
+    cluster.await_agreement()?;
+    cluster.members.ids().try_for_each(|id| cluster.stop(id))
+}

@@ -1,0 +1,74 @@
+//! Disks with a limited throughput, without root: a preloaded library makes each write to a file wait for its turn.
+//!
+//! The kernel's own limit needs root and a block device. `strace` delays every call alike, whatever its length. So the
+//! library, `slow_disk.c`, is compiled for each run. Each member shares a file with this process, which holds two
+//! numbers of 8 bytes: the limit in bytes per second, and the bytes that were written under a limit.
+
+use iosdb::{exit::Failure, temp_dir};
+use std::{
+    ffi::OsString,
+    fs::{self, File},
+    ops::Range,
+    os::unix::fs::FileExt,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+const SOURCE: &str = include_str!("slow_disk.c");
+
+/// One disk for each member, at first without a limit.
+#[derive(Debug)]
+pub struct SlowDisks {
+    library: PathBuf,
+    controls: Vec<(PathBuf, File)>,
+}
+
+impl SlowDisks {
+    /// Compiles the library into a new directory in `parent`, because members may still have mapped the files of an
+    /// earlier call. The error says what is missing.
+    pub fn prepare(parent: &Path, ids: Range<u8>) -> Result<Self, String> {
+        let root = temp_dir::create(parent, "slow-disks").map_err(|failure| failure.message)?;
+        let unwritable = |error| format!("cannot write to {}: {error}", root.display());
+        let (source, library) = (root.join("slow_disk.c"), root.join("slow_disk.so"));
+        fs::write(&source, SOURCE).map_err(unwritable)?;
+        let mut cc = Command::new("cc");
+        cc.args(["-shared", "-fPIC", "-O2", "-pthread", "-o"]).arg(&library).arg(&source).arg("-ldl");
+        let output = cc.output().map_err(|error| {
+            format!("a slow disk needs the C compiler cc (on Debian: apt-get install gcc libc6-dev): {error}")
+        })?;
+        if !output.status.success() {
+            return Err(format!("cc cannot compile a slow disk: {}", String::from_utf8_lossy(&output.stderr).trim()));
+        }
+        let control = |id| {
+            let path = root.join(format!("n{id}.disk"));
+            fs::write(&path, [0; 16])?;
+            File::options().read(true).write(true).open(&path).map(|file| (path, file))
+        };
+        Ok(Self { library, controls: ids.map(control).collect::<Result<_, _>>().map_err(unwritable)? })
+    }
+
+    /// The environment variables that put a member on its disk.
+    pub fn environment(&self, id: u8) -> [(&'static str, OsString); 2] {
+        [
+            ("LD_PRELOAD", self.library.clone().into()),
+            ("IOS_SLOW_DISK", self.controls[usize::from(id)].0.clone().into()),
+        ]
+    }
+
+    /// Sets the throughput of each disk; `None` for no limit.
+    pub fn limit(&self, bytes_per_second: Option<u64>) -> Result<(), Failure> {
+        let limit = bytes_per_second.unwrap_or(0).to_ne_bytes();
+        let written = self.controls.iter().try_for_each(|(_, file)| file.write_all_at(&limit, 0));
+        written.map_err(|error| Failure::system("limit a disk", error))
+    }
+
+    /// The bytes that all members have written under a limit.
+    pub fn throttled(&self) -> Result<u64, Failure> {
+        let read = |(_, file): &(PathBuf, File)| {
+            let mut count = [0; 8];
+            file.read_exact_at(&mut count, 8).map(|()| u64::from_ne_bytes(count))
+        };
+        let sum: std::io::Result<u64> = self.controls.iter().map(read).sum();
+        sum.map_err(|error| Failure::system("read the counter of a disk", error))
+    }
+}

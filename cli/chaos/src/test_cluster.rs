@@ -1,0 +1,223 @@
+//! The cluster under test: its members, network, load, random numbers and clock, and the checks between two faults.
+
+use crate::{
+    load::Load,
+    members::Members,
+    outcome::{FaultOutcome, RunError, failed},
+    relay::Relay,
+};
+use iosdb_core::{
+    ids::Index,
+    time::{Span, Time},
+};
+use iosdb_net::clock::{Clock, until};
+use rand::Rng;
+use rand_chacha::ChaCha8Rng;
+use std::{
+    ffi::OsString,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+        mpsc::{Receiver, Sender, channel},
+    },
+};
+
+/// Time between two checks of a condition.
+const POLL_INTERVAL: Span = Span::millis(50);
+/// Time limit for answers to clients after a fault has ended and all members run.
+pub const ANSWERED_WITHIN: Span = Span::secs(20);
+/// Time limit for every member to catch up and to repair lost records.
+pub const RECOVERED_WITHIN: Span = Span::secs(60);
+/// After this many answers the cluster counts as available again.
+const ANSWERS_MIN: u64 = 20;
+
+/// The state that all faults work with.
+#[derive(Debug)]
+pub struct TestCluster {
+    pub members: Members,
+    /// The network between the members.
+    pub relay: Relay,
+    pub load: Load,
+    /// Seeded by the run's seed; decides faults, targets and times.
+    pub rng: ChaCha8Rng,
+    clock: Clock,
+    stop: Arc<AtomicBool>,
+    /// A channel that never gets a message; receiving with a timeout is the way to sleep.
+    sleeper: (Sender<()>, Receiver<()>),
+    /// The longest time from the end of a fault until clients were answered again.
+    pub longest_recovery: Span,
+}
+
+impl TestCluster {
+    /// Setting `stop` ends every wait with [`RunError::Stopped`].
+    pub fn new(members: Members, relay: Relay, load: Load, rng: ChaCha8Rng, stop: Arc<AtomicBool>) -> Self {
+        let clock = Clock::default();
+        Self { members, relay, load, rng, clock, stop, sleeper: channel(), longest_recovery: Span::ZERO }
+    }
+
+    pub fn now(&mut self) -> Time {
+        self.clock.now()
+    }
+
+    /// Waits for `length`, unless the run is stopped.
+    pub fn wait(&mut self, length: Span) -> Result<(), RunError> {
+        let end = self.now() + length;
+        loop {
+            let now = self.now();
+            if self.stop.load(Ordering::Acquire) {
+                return Err(RunError::Stopped);
+            }
+            if now >= end {
+                return Ok(());
+            }
+            let _ = self.sleeper.1.recv_timeout(until(now, end.min(now + POLL_INTERVAL)));
+        }
+    }
+
+    /// Waits for a random time between `least` and `most`, and returns it.
+    pub fn wait_between(&mut self, least: Span, most: Span) -> Result<Span, RunError> {
+        let length = Span::millis(self.rng.random_range(least.0 / 1_000_000..=most.0 / 1_000_000));
+        self.wait(length)?;
+        Ok(length)
+    }
+
+    /// Waits until the condition holds; returns false if it does not hold in time.
+    pub fn wait_until(&mut self, within: Span, mut holds: impl FnMut(&mut Self) -> bool) -> Result<bool, RunError> {
+        let limit = self.now() + within;
+        while !holds(self) {
+            if self.now() >= limit {
+                return Ok(false);
+            }
+            self.wait(POLL_INTERVAL)?;
+        }
+        Ok(true)
+    }
+
+    /// Like [`Self::wait_until`], but a condition that does not hold in time is a violation.
+    pub fn require(
+        &mut self,
+        within: Span,
+        condition: &str,
+        holds: impl FnMut(&mut Self) -> bool,
+    ) -> Result<(), RunError> {
+        if self.wait_until(within, holds)? {
+            return Ok(());
+        }
+        Err(RunError::Violation(format!("not within {within}: {condition}")))
+    }
+
+    /// Picks a member at random. In half of the cases it is the leader, if there is one.
+    pub fn pick_member(&mut self) -> u8 {
+        let leader = self.members.leader().filter(|_| self.rng.random_bool(0.5));
+        leader.unwrap_or_else(|| self.rng.random_range(self.members.ids()))
+    }
+
+    /// The name of a member for reports, with a remark if it leads.
+    pub fn describe(&self, id: u8) -> String {
+        if self.members.leader() == Some(id) { format!("n{id}, the leader") } else { format!("n{id}") }
+    }
+
+    /// Starts a member without extra environment variables.
+    pub fn start(&mut self, id: u8) -> Result<(), RunError> {
+        Ok(self.members.get_mut(id).start(&[])?)
+    }
+
+    /// Starts a member with these additional environment variables.
+    pub fn start_in(&mut self, id: u8, environment: &[(&'static str, OsString)]) -> Result<(), RunError> {
+        Ok(self.members.get_mut(id).start(environment)?)
+    }
+
+    /// Stops a member with SIGTERM. Any exit code except 0 is a violation.
+    pub fn stop(&mut self, id: u8) -> Result<(), RunError> {
+        self.members.get(id).signal(rustix::process::Signal::TERM)?;
+        match self.await_exit(id)? {
+            Some(0) => Ok(()),
+            code => {
+                let last = self.members.get(id).last_log_line();
+                Err(RunError::Violation(format!(
+                    "n{id} was asked to stop and ended with {code:?} instead of 0: {last}"
+                )))
+            }
+        }
+    }
+
+    /// Waits until a member exits, and returns its exit code; `None` if a signal ended it.
+    pub fn await_exit(&mut self, id: u8) -> Result<Option<i32>, RunError> {
+        let mut status = None;
+        self.require(ANSWERED_WITHIN, &format!("n{id} ends"), |cluster| {
+            status = cluster.members.get_mut(id).exit_status();
+            status.is_some()
+        })?;
+        Ok(status.and_then(|status| status.code()))
+    }
+
+    /// Waits until the cluster has its first leader.
+    pub fn await_first_leader(&mut self) -> Result<(), RunError> {
+        let mut ended = None;
+        self.require(RECOVERED_WITHIN, "the new cluster finds a leader", |cluster| {
+            ended = cluster.members.unexpected_exit();
+            ended.is_some() || cluster.members.leader().is_some()
+        })?;
+        ended.map_or(Ok(()), |ended| Err(RunError::Violation(ended)))
+    }
+
+    /// Waits until clients get answers and every member has caught up and repaired its data. The next fault may begin
+    /// only then.
+    pub fn await_recovery(&mut self) -> Result<(), RunError> {
+        let (begun, before) = (self.now(), self.load.answers());
+        self.require(ANSWERED_WITHIN, "clients are answered after a fault is over", |cluster| {
+            cluster.load.answers() >= before + ANSWERS_MIN
+        })?;
+        let took = self.now().since(begun);
+        self.longest_recovery = self.longest_recovery.max(took);
+        let goal = self.commit_index();
+        for id in self.members.ids() {
+            let condition =
+                format!("n{id} runs, follows a leader, has caught up to index {goal} and has a complete log");
+            self.require(RECOVERED_WITHIN, &condition, |cluster| cluster.has_recovered(id, goal))?;
+        }
+        match self.members.unexpected_exit() {
+            Some(ended) => Err(RunError::Violation(ended)),
+            None if self.load.has_ended() => Err(failed("go on", "a client has ended")),
+            None => Ok(()),
+        }
+    }
+
+    /// The highest commit index that a member reports.
+    fn commit_index(&self) -> Index {
+        let indexes =
+            self.members.ids().filter_map(|id| self.members.get(id).status()).map(|status| status.commit_index);
+        indexes.max().unwrap_or(Index::ZERO)
+    }
+
+    fn has_recovered(&self, id: u8, goal: Index) -> bool {
+        let Some(status) = self.members.get(id).status() else { return false };
+        let linked = status.reachable.len() == status.members.len();
+        linked && status.leader.is_some() && status.applied >= goal && status.unknown == 0 && !status.log_incomplete
+    }
+
+    /// Waits until all members have the same state, after the clients have stopped; returns the hash of the state.
+    pub fn await_agreement(&mut self) -> Result<u64, RunError> {
+        let mut hash = 0;
+        let condition = "all members have the same state after the last write";
+        self.require(RECOVERED_WITHIN, condition, |cluster| {
+            let all: Option<Vec<_>> = cluster.members.ids().map(|id| cluster.members.get(id).status()).collect();
+            let Some(all) = all else { return false };
+            hash = all[0].state_hash;
+            all.iter().all(|status| (status.applied, status.state_hash) == (all[0].applied, hash))
+        })?;
+        Ok(hash)
+    }
+}
+
+pub fn took_effect(proof: impl Into<String>) -> Result<FaultOutcome, RunError> {
+    Ok(FaultOutcome::TookEffect(proof.into()))
+}
+
+pub fn no_effect(why: impl Into<String>) -> Result<FaultOutcome, RunError> {
+    Ok(FaultOutcome::NoEffect(why.into()))
+}
+
+pub fn skipped(why: impl Into<String>) -> Result<FaultOutcome, RunError> {
+    Ok(FaultOutcome::Skipped(why.into()))
+}

@@ -1,0 +1,129 @@
+//! Clients that watch all keys from the first revision on, one for each member, while faults are injected.
+//!
+//! At the end they must have seen the same changes in the same order, and among them every acknowledged write once.
+
+use crate::claim_rules::Seen;
+use iosdb::exit::Failure;
+use iosdb_client::{Change, Store, StoreError};
+use iosdb_core::{
+    ids::Revision,
+    time::{Span, Time},
+};
+use iosdb_net::clock::{Clock, until};
+use std::{
+    collections::BTreeMap,
+    sync::mpsc::{Receiver, channel},
+};
+
+/// The last key that is written. The clients stop when they see it.
+const END: &[u8] = b"end";
+const TIMEOUT: Span = Span::secs(60);
+/// The time limit after an abandoned run, whose cluster may not answer any more.
+const ABANDONED_TIMEOUT: Span = Span::secs(10);
+
+/// Changes with the times of their arrival.
+type Arrived = Vec<(Change, Time)>;
+
+#[derive(Debug)]
+pub struct Watchers {
+    /// What each client has got, with its number, when it has seen [`END`].
+    results: Receiver<(usize, Result<Arrived, StoreError>)>,
+    endpoints: Vec<String>,
+}
+
+fn watch(store: &Store) -> Result<Arrived, StoreError> {
+    let (mut arrived, mut clock) = (Vec::new(), Clock::default());
+    for change in store.changes(b"", Some(Revision(1)))? {
+        arrived.push((change?, clock.now()));
+        if arrived.last().is_some_and(|(change, _)| change.key == END) {
+            break;
+        }
+    }
+    Ok(arrived)
+}
+
+impl Watchers {
+    pub fn start(endpoints: &[String]) -> Result<Self, Failure> {
+        let (sender, results) = channel();
+        for first in 0..endpoints.len() {
+            let mut endpoints = endpoints.to_vec();
+            endpoints.rotate_left(first);
+            let store = Store::new(&endpoints, TIMEOUT).map_err(|error| Failure::system("make a client", error))?;
+            let sender = sender.clone();
+            // The receiver is gone only if the run has failed.
+            let work = move || drop(sender.send((first, watch(&store))));
+            let spawned = std::thread::Builder::new().name(format!("watcher-{first}")).spawn(work);
+            spawned.map_err(|error| Failure::system("start a thread", error))?;
+        }
+        Ok(Self { results, endpoints: endpoints.to_vec() })
+    }
+
+    /// Ends the watches, and returns the changes, or the violation that they show. `kept` are the keys that were
+    /// written once, and acknowledged.
+    pub fn finish(self, kept: &[String], abandoned: bool) -> Result<Seen, String> {
+        let timeout = if abandoned { ABANDONED_TIMEOUT } else { TIMEOUT };
+        let store = Store::new(&self.endpoints, timeout).map_err(|error| error.to_string())?;
+        store.put(END, b"").map_err(|error| format!("the watches cannot be ended: {error}"))?;
+        let mut clock = Clock::default();
+        let limit = clock.now() + timeout;
+        let mut all = vec![Vec::new(); self.endpoints.len()];
+        for _ in &self.endpoints {
+            let result = self.results.recv_timeout(until(clock.now(), limit));
+            let (number, arrived) =
+                result.map_err(|_| format!("a watch lacks changes {timeout} after the last one"))?;
+            all[number] = arrived.map_err(|error| format!("watch {number} has ended: {error}"))?;
+        }
+        let (changes, times): (Vec<Vec<Change>>, Vec<Vec<Time>>) =
+            all.into_iter().map(|arrived| arrived.into_iter().unzip()).unzip();
+        compare(&changes, kept)?;
+        let first = |at: usize| times.iter().map(|times| times[at]).min().expect("there is a watch");
+        let arrived = (0..changes[0].len()).map(first).collect();
+        Ok(Seen { arrived, changes: changes.into_iter().next().expect("there is a watch") })
+    }
+}
+
+fn compare(all: &[Vec<Change>], kept: &[String]) -> Result<(), String> {
+    let first = all.first().map_or(&[][..], Vec::as_slice);
+    if let Some(pair) = first.windows(2).find(|pair| pair[0].revision > pair[1].revision) {
+        return Err(format!("a watch got revision {} after {}", pair[1].revision, pair[0].revision));
+    }
+    for (number, other) in all.iter().enumerate() {
+        let differ = first.iter().zip(other).find(|(one, other)| one != other);
+        if let Some((one, other)) = differ {
+            return Err(format!("watch 0 got {one:?}, and watch {number} {other:?} in its place"));
+        }
+        if first.len() != other.len() {
+            return Err(format!("watch 0 got {} changes, and watch {number} {}", first.len(), other.len()));
+        }
+    }
+    let mut times: BTreeMap<&[u8], usize> = BTreeMap::new();
+    first.iter().for_each(|change| *times.entry(&change.key).or_default() += 1);
+    match kept.iter().find(|key| times.get(key.as_bytes()) != Some(&1)) {
+        Some(key) => Err(format!("the watches do not show the acknowledged write of {key} exactly once")),
+        None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lost_repeated_and_reordered_changes_are_found() {
+        let change = |revision, key: &str| Change { revision: Revision(revision), key: key.into(), value: None };
+        let good = vec![change(2, "a"), change(3, "b"), change(3, "c"), change(4, "end")];
+        let kept = ["b".to_owned(), "c".to_owned()];
+        assert_eq!(compare(&[good.clone(), good.clone()], &kept), Ok(()));
+        assert!(compare(std::slice::from_ref(&good), &["d".to_owned()]).unwrap_err().contains("write of d"));
+        let changed = |change: fn(&mut Vec<Change>)| {
+            let mut other = good.clone();
+            change(&mut other);
+            (compare(&[good.clone(), other.clone()], &kept), compare(&[other], &kept))
+        };
+        assert!(changed(|changes| drop(changes.remove(1))).0.is_err());
+        assert!(changed(|changes| changes.truncate(3)).0.unwrap_err().contains("4 changes"));
+        let (differs, repeated) = changed(|changes| changes.insert(1, changes[1].clone()));
+        assert!(differs.is_err() && repeated.unwrap_err().contains("exactly once"));
+        assert!(changed(|changes| changes.swap(0, 1)).1.unwrap_err().contains("revision 2 after 3"));
+    }
+}

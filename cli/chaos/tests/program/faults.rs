@@ -1,0 +1,74 @@
+//! `ios-chaos`: a short run with four faults, and its errors for wrong arguments.
+
+use crate::{assert_success, ios_chaos, report};
+use iosdb_checker::{
+    history::{History, Outcome},
+    linearize::judge,
+};
+use serde_json::Value;
+use std::{fs, path::Path, process::Output};
+
+fn chaos(arguments: &[&str], directory: &Path) -> Output {
+    ios_chaos("--dir", Path::new(".")).arg(directory).args(arguments).output().unwrap()
+}
+
+#[test]
+fn a_short_run_injects_four_faults_and_checks_the_history() {
+    let root = tempfile::tempdir().unwrap();
+    let faults = "kill,partition,flip,lost-disk";
+    let output = chaos(&["--cycles", "1", "--seed", "5", "--faults", faults, "-o", "json"], root.path());
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert_eq!(output.status.code(), Some(0), "{stderr}\n{}", String::from_utf8_lossy(&output.stdout));
+    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert_eq!((&report["verdict"], &report["seed"], &report["rounds"]), (&"ok".into(), &5.into(), &4.into()));
+    for (fault, name) in report["faults"].as_array().unwrap().iter().zip(faults.split(',')) {
+        assert_eq!(
+            (&fault["name"], &fault["tried"], &fault["bitten"]),
+            (&name.into(), &1.into(), &1.into()),
+            "{stderr}"
+        );
+        assert!(stderr.lines().any(|line| line.ends_with(fault["last"].as_str().unwrap())), "{stderr}");
+    }
+    let done = report["done"].as_u64().unwrap();
+    assert!(["locks", "refused_writes", "leases"].iter().all(|count| report[count].as_u64().unwrap() > 3), "{report}");
+    assert!(done > 200 && report["kept"].as_u64().unwrap() > 10 && report["longest_gap_ns"].as_u64().unwrap() > 0);
+
+    // The saved history passes the checker again, and a falsified one fails.
+    let text = fs::read_to_string(root.path().join("history.jsonl")).unwrap();
+    let history: History = text.parse().unwrap();
+    assert!(judge(&history).is_ok() && history.operations().len() as u64 >= done);
+    let swapped = history.operations().iter().position(|operation| {
+        let Outcome::Done { answers, .. } = &operation.outcome else { return false };
+        answers.iter().any(|answer| matches!(answer, iosdb_checker::history::Answer::Written { .. }))
+    });
+    let id = format!("\"id\":{},", swapped.expect("a write was done"));
+    let lied = |line: &str| match line.contains("\"event\":\"ok\"") && line.contains(&id) {
+        true => line.replace("\"ok\"", "\"fail\"").split(",\"revision\"").next().unwrap().to_owned() + "}",
+        false => line.to_owned(),
+    };
+    let lie: String = text.lines().map(|line| lied(line) + "\n").collect();
+    assert_ne!(lie, text);
+    assert!(!judge(&lie.parse().unwrap()).is_ok(), "a write that took effect was said not to be done");
+}
+
+#[test]
+fn a_used_directory_and_a_misspelt_fault_are_refused() {
+    let root = tempfile::tempdir().unwrap();
+    fs::write(root.path().join("mine"), "precious").unwrap();
+    let output = chaos(&["--cycles", "1"], root.path());
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.code() == Some(2) && stderr.contains("is not empty; name a new directory"), "{stderr}");
+    let output = chaos(&["--faults", "kil"], &root.path().join("new"));
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.code() == Some(2) && stderr.contains("Did you mean kill?"), "{stderr}");
+    assert_eq!(fs::read_to_string(root.path().join("mine")).unwrap(), "precious");
+}
+
+#[test]
+fn bursts_are_answered_over_narrow_links_and_slow_disks() {
+    let root = tempfile::tempdir().unwrap();
+    let arguments = "--cycles 2 --seed 2 --faults burst,narrow-link,slow-disk --require-all --json --dir .";
+    let output = ios_chaos(arguments, root.path()).output().unwrap();
+    assert_success(&output);
+    assert_eq!(report(&output)["rounds"], 6);
+}

@@ -1,0 +1,49 @@
+//! `ios-chaos overload`: narrow links and slow disks.
+
+use crate::{ios_chaos, report};
+use std::{fs, process::Command};
+
+/// Runs the benchmark with a bottleneck of 8 Mbit/s and values of 20 kB, of which 50 pass it in a second. Other tests
+/// share the machine, so this checks no limit on times; `.ci/run full` does.
+fn measure(bottleneck: &str) {
+    let root = tempfile::tempdir().unwrap();
+    let options = "--mbits 8 --value-size 20000 --seconds 1 --timeout 1s --plot plot.svg --json";
+    let output = ios_chaos(&format!("overload --bottleneck {bottleneck} {options}"), root.path()).output().unwrap();
+    let report = report(&output);
+    let is_good = report["objections"].as_array().unwrap().is_empty();
+    assert_eq!(output.status.code(), Some(if is_good { 0 } else { 8 }), "{report}");
+    // A thrifty leader may use its two links in turns.
+    assert!((5.0..110.0).contains(&report["capacity_per_second"].as_f64().unwrap()), "{report}");
+    let highest = &report["steps"][4];
+    assert!(highest["load"] == 10.0 && highest["window_ns"] == 1_000_000_000, "{report}");
+    assert!(highest["goodput_per_second"].as_f64() > Some(0.0) && highest["not_done"].as_u64() > Some(0), "{report}");
+    for count in ["not_done_but_written", "done_but_missing", "refused_but_unknown"] {
+        assert_eq!(report[count], 0, "{report}");
+    }
+    assert!(fs::read_to_string(root.path().join("plot.svg")).unwrap().contains("goodput"));
+    assert_eq!(fs::read_dir(root.path()).unwrap().count(), 1, "the data is removed");
+}
+
+#[test]
+fn writes_go_on_at_ten_times_the_capacity_of_a_link() {
+    measure("link");
+}
+
+#[test]
+fn writes_go_on_at_ten_times_the_capacity_of_a_disk() {
+    measure("disk");
+}
+
+#[test]
+fn the_benchmark_explains_why_it_cannot_run() {
+    let root = tempfile::tempdir().unwrap();
+    let complaint = |command: &mut Command| {
+        let output = command.output().unwrap();
+        assert!(!output.status.success());
+        String::from_utf8(output.stderr).unwrap()
+    };
+    let without_cc = complaint(ios_chaos("overload --bottleneck disk", root.path()).env("PATH", root.path()));
+    assert!(without_cc.contains("apt-get install gcc"), "{without_cc}");
+    assert!(complaint(&mut ios_chaos("overload --data missing", root.path())).contains("missing"));
+    assert!(complaint(&mut ios_chaos("overload --endpoints 127.0.0.1:1", root.path())).contains("of its own"));
+}

@@ -1,0 +1,5 @@
+//! The entry point of `ios`.
+
+fn main() -> std::process::ExitCode {
+    iosdb::main()
+}

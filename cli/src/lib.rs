@@ -1,0 +1,123 @@
+//! The program `ios`: server, client and operator's tools in one.
+//!
+//! Answers go to stdout, notices and errors to stderr. The exit code tells scripts the outcome ([`exit::Exit`]).
+//!
+//! It is a library only so that `ios-chaos` can share the public modules. Applications use `iosdb-client`.
+
+mod address_checks;
+mod allocator;
+mod arguments;
+pub mod options;
+mod backup;
+mod nonblocking_output;
+mod serve;
+pub mod member_process;
+mod children;
+pub mod signals;
+mod shell_commands;
+mod serve_command;
+pub mod temp_dir;
+mod temporary;
+mod dev;
+mod repl;
+mod kv_commands;
+mod claims;
+mod status;
+mod health;
+mod doctor;
+mod diagnosis;
+mod members;
+pub mod bench;
+mod quorum;
+mod inspect;
+pub mod connection;
+mod config;
+pub mod exit;
+pub mod output;
+pub mod logging;
+mod transfer;
+mod leader;
+mod cluster;
+mod member;
+mod new_disk;
+mod recover;
+
+pub use config::ClusterFile;
+pub use inspect::problems;
+
+use arguments::{Arguments, Command};
+use bench::arguments::Bench;
+use clap::CommandFactory;
+use exit::{Exit, Failure};
+use options::Format;
+use std::process::ExitCode;
+
+/// Runs the command line of this process.
+pub fn main() -> ExitCode {
+    allocator::keep_free_memory();
+    output::detect_terminals();
+    let arguments = Arguments::read();
+    let exit = run(arguments).unwrap_or_else(|failure| {
+        if !failure.message.is_empty() {
+            output::notice(format_args!("ios: {failure}"));
+        }
+        failure.exit
+    });
+    nonblocking_output::finish();
+    exit.into()
+}
+
+fn run(Arguments { global, command, .. }: Arguments) -> Result<Exit, Failure> {
+    let serves = matches!(command, Some(Command::Serve(_)));
+    if serves || matches!(command, Some(Command::Dev(_))) {
+        nonblocking_output::start().map_err(|error| Failure::system("start a thread", error))?;
+    }
+    logging::start(global.log.as_deref().unwrap_or(if serves { "info" } else { "error" }))?;
+    let Some(command) = command else { return repl::run(&global) };
+    if global.read.is_some() && !command.reads() {
+        return Err(Failure::new(
+            Exit::Usage,
+            "--read applies only to commands that read, such as: ios get KEY --read stale",
+        ));
+    }
+    match command {
+        Command::Init(arguments) => serve::init(&global, &arguments),
+        Command::Serve(serve) => serve::serve(&global, &serve),
+        Command::Dev(dev) => dev::run(&global, &dev),
+        Command::Repl => repl::run(&global),
+        Command::Status => status::run(&global),
+        Command::Health { wait } => health::run(&global, wait),
+        Command::Doctor => doctor::run(&global),
+        Command::Backup(arguments) => backup::run(&global, &arguments),
+        Command::Restore(arguments) => backup::restore(&global, &arguments),
+        Command::Recover(command) => recover::run(&global, &command),
+        Command::Transfer { to } => transfer::run(&global, to),
+        Command::Cluster(command) => cluster::run(&global, &command),
+        Command::Member(command) => member::run(&global, &command),
+        Command::Bench(Bench::Disk(disk)) => bench::disk(&global, &disk),
+        Command::Bench(Bench::Put(put)) => bench::put(&global, &put),
+        Command::Bench(Bench::Run(run)) => bench::run(&global, &run),
+        Command::Bench(Bench::Sweep(sweep)) => bench::sweep(&global, &sweep),
+        Command::Quorum(asked) => quorum::run(&global, &asked),
+        Command::Config(config) => config::command::run(&global, &config),
+        Command::Inspect { data } => inspect::inspect(&global, &data),
+        Command::Fsck { data } => inspect::fsck(&global, &data),
+        Command::Completion { shell } => {
+            let mut script = Vec::new();
+            clap_complete::generate(shell, &mut Arguments::command(), "ios", &mut script);
+            output::data(&script)?;
+            Ok(Exit::Ok)
+        }
+        Command::Version => {
+            let version = env!("CARGO_PKG_VERSION");
+            match global.output {
+                Some(Format::Json) => output::line(serde_json::json!({ "version": version }))?,
+                _ => output::line(format_args!("ios {version}"))?,
+            }
+            Ok(Exit::Ok)
+        }
+        Command::Kv(command) => kv_commands::run(&global, &command),
+        Command::Claim(command) => claims::run(&global, &command),
+        Command::Internal(command) => children::run(&command),
+    }
+}
