@@ -2,15 +2,9 @@
 
 use crate::{
     bad_input::check_refusal,
-    fixture::{Cluster, TIMEOUT, eventually, own_address},
+    fixture::{Cluster, TIMEOUT, code_and_text, eventually, own_address},
 };
-use std::{fs, process::Command, time::Instant};
-
-/// The exit code, and standard output followed by standard error.
-pub fn run(command: &mut Command) -> (i32, String) {
-    let output = command.output().unwrap();
-    (output.status.code().unwrap(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
-}
+use std::{fs, time::Instant};
 
 #[test]
 fn an_endpoint_that_is_no_address_is_refused() {
@@ -26,10 +20,10 @@ fn an_endpoint_that_is_no_address_is_refused() {
         ("10.0.0.256:7200", "four numbers"),
         ("fe80::1:7200", "in brackets"),
     ] {
-        let (code, text) = run(&mut cluster.command(&["get", "a", "--endpoints", endpoint]));
+        let (code, text) = code_and_text(&mut cluster.command(&["get", "a", "--endpoints", endpoint]));
         assert!(code == 2 && text.contains(cause), "{endpoint}: {code}: {text}");
     }
-    let (_, text) = run(&mut cluster.command(&["status", "--endpoints", "nowhere.invalid:1"]));
+    let (_, text) = code_and_text(&mut cluster.command(&["status", "--endpoints", "nowhere.invalid:1"]));
     assert!(!text.contains("uncategorized"), "{text}");
     cluster.edit_config(|text| text.replace("client = \"", "client = \"http://"));
     check_refusal(&mut cluster.command(&["status"]), 2, &["ios.toml", "without a scheme"]);
@@ -56,12 +50,13 @@ fn another_port_of_a_member_is_named_without_waiting_for_the_timeout() {
             &["cluster", "show"],
         ] {
             let begun = Instant::now();
-            let (code, text) = run(cluster.command(&["--endpoints", &endpoint, "--timeout", "30s"]).args(command));
+            let (code, text) =
+                code_and_text(cluster.command(&["--endpoints", &endpoint, "--timeout", "30s"]).args(command));
             assert!(code == 6 && text.contains(cause) && !text.contains("stop it"), "{command:?}: {code}: {text}");
             assert!(begun.elapsed() < TIMEOUT, "{command:?}");
         }
         let both = format!("{endpoint},{}", cluster.client_address(0));
-        let (_, text) = run(&mut cluster.command(&["status", "--endpoints", &both]));
+        let (_, text) = code_and_text(&mut cluster.command(&["status", "--endpoints", &both]));
         assert!(text.contains(cause) && text.contains("leader"), "{text}");
     }
 }
@@ -77,7 +72,7 @@ fn a_member_among_several_needs_its_id() {
         check_refusal(cluster.command(command).arg("--data").arg(&data), 2, &words);
         assert!(!fs::exists(&data).unwrap());
     }
-    let (code, text) = run(cluster.command(&["init", "--id", "0"]).arg("--data").arg(&data));
+    let (code, text) = code_and_text(cluster.command(&["init", "--id", "0"]).arg("--data").arg(&data));
     assert!(code == 0 && text.contains("this machine has the address of n1, not that of n0"), "{text}");
 }
 

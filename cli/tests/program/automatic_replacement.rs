@@ -2,10 +2,14 @@
 //! cluster.
 
 use crate::{
-    fixture::{Cluster, IOS, eventually, own_address, shell},
-    http::get,
+    fixture::{
+        Cluster, IOS, eventually,
+        http::get,
+        members::{listed, voters},
+        own_address, shell,
+    },
     lost_disks::{commits_with, lose_follower},
-    members::{disks, listed, voters},
+    members::disks,
 };
 use std::{
     fs,

@@ -2,8 +2,12 @@
 
 use crate::{
     claims::Running,
-    fixture::{Cluster, IOS, assert_success, clean, eventually},
-    readme::{lines, transcript},
+    fixture::{
+        Cluster, IOS, assert_success,
+        backups::{blank, delete_a_secret, has_no_secret, restored},
+        clean, eventually,
+        pages::{lines, transcript},
+    },
 };
 use rustix::{
     process::{Pid, Signal, kill_process},
@@ -43,25 +47,6 @@ fn back_up(cluster: &Cluster, options: &[&str]) -> PathBuf {
 fn restore(cluster: &Cluster, id: u8, file: &Path, options: &[&str]) -> (String, String, i32) {
     let mut command = cluster.command(&["restore", text(file), "--id", &id.to_string()]);
     said(command.arg("--data").arg(cluster.data(id)).args(options).output().unwrap())
-}
-
-/// A new cluster, restored from this file. Its members run.
-pub fn restored(members: u8, file: &Path, options: &[&str]) -> Cluster {
-    let mut cluster = blank(members);
-    for id in 0..members {
-        let (_, errors, exit) = restore(&cluster, id, file, options);
-        assert_eq!(exit, 0, "{errors}");
-        cluster.start_member(id);
-    }
-    cluster.leader();
-    cluster
-}
-
-/// A cluster without data directories.
-fn blank(members: u8) -> Cluster {
-    let cluster = Cluster::prepare(members, "");
-    (0..members).for_each(|id| fs::remove_dir_all(cluster.data(id)).unwrap());
-    cluster
 }
 
 fn token(cluster: &Cluster) -> u64 {
@@ -387,17 +372,6 @@ fn shell(cluster: &Cluster, line: &str) -> (String, i32) {
     let (output, errors, exit) =
         said(shell.args(["-eo", "pipefail", "-c", &line.replace("IOS", IOS)]).output().unwrap());
     (output + &errors, exit)
-}
-
-/// Writes and deletes a long secret. It stays in the history, and in a reply that its session keeps.
-pub fn delete_a_secret(cluster: &Cluster) {
-    cluster.ios(&["put", "password", &"hunter2".repeat(5000)]);
-    cluster.ios(&["txn", "get password; delete password"]);
-}
-
-pub fn has_no_secret(file: &Path) -> bool {
-    let content = fs::read(file).unwrap();
-    content.len() < 5000 && !content.windows(7).any(|window| window == b"hunter2")
 }
 
 #[test]

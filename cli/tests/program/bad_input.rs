@@ -219,38 +219,6 @@ fn a_disk_that_fails_stops_its_node_and_not_the_cluster() {
     assert_eq!(cluster.wait(broken), Some(0));
 }
 
-/// `strace` makes all writes fail as on a read-only file system. Without `strace` the test is skipped, unless
-/// `IOS_CHAOS_REQUIRED` is set.
-#[cfg(target_os = "linux")]
-#[test]
-fn a_member_waits_while_its_file_system_is_read_only_and_the_others_go_on() {
-    use std::process::Stdio;
-    let cluster = Cluster::start(3, "");
-    let leader = cluster.leader();
-    let pid = cluster.pid(leader).as_raw_nonzero().to_string();
-    let mut strace = Command::new("strace");
-    strace.args(["-f", "-p", &pid, "-e", "trace=pwrite64", "-e", "inject=pwrite64:error=EROFS"]);
-    let Ok(mut strace) = strace.stdout(Stdio::null()).stderr(Stdio::null()).spawn() else {
-        let required = std::env::var_os("IOS_CHAOS_REQUIRED").is_some_and(|required| !required.is_empty());
-        assert!(!required, "strace is missing");
-        return eprintln!("skipped: strace is missing");
-    };
-    let is_traced = |task: fs::DirEntry| {
-        let status = fs::read_to_string(task.path().join("status")).unwrap_or_default();
-        !status.contains("TracerPid:\t0\n")
-    };
-    let tasks = || fs::read_dir(format!("/proc/{pid}/task")).unwrap().map_while(Result::ok);
-    eventually("strace has all threads", || tasks().all(is_traced));
-    assert_eq!(cluster.ios(&["put", "still", "here"]), "OK\n");
-    eventually("it says so", || cluster.log(leader).contains("its file system is read-only"));
-    // On SIGTERM `strace` detaches, and writes succeed again.
-    rustix::process::kill_process(rustix::process::Pid::from_child(&strace), rustix::process::Signal::TERM).unwrap();
-    strace.wait().unwrap();
-    let health = || cluster.command(&["health", "--timeout", "1s"]).output().unwrap();
-    eventually("it is healthy again", || health().status.success());
-    assert_eq!(cluster.ios(&["get", "still"]), "here\n");
-}
-
 #[test]
 fn an_emptied_directory_does_not_come_back_under_its_old_id() {
     let mut cluster = Cluster::start(3, "");

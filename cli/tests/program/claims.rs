@@ -1,9 +1,6 @@
 //! `ios lock` and its relatives with real members and commands: nobody else holds a lock while a command runs under it.
 
-use crate::{
-    fixture::{Cluster, assert_success, eventually},
-    readme::transcript,
-};
+use crate::fixture::{Cluster, assert_success, eventually, pages::transcript};
 use rustix::process::{Pid, Signal, kill_process};
 use std::{
     fs,

@@ -1,34 +1,18 @@
 //! `ios health`, `ios doctor` and the log of slow requests, with healthy members and with many kinds of faults.
 
-use crate::fixture::{Cluster, IOS, clean, eventually};
-use rustix::process::{Pid, Signal, kill_process};
-use serde_json::Value;
+use crate::fixture::{
+    Cluster, IOS, clean,
+    doctor::{SLOW_ELECTIONS, ask, findings, phase_at_fault},
+    eventually,
+    http::get,
+};
+use rustix::process::Signal;
 use std::{
     fs,
-    process::{Child, Command, Stdio},
+    process::{Command, Stdio},
     thread::sleep,
     time::Duration,
 };
-
-/// A long election timeout, so that the signals and delays below cause no election.
-const SLOW_ELECTIONS: &str = "[timing]\nelection_timeout = \"3s\"\n";
-/// Findings that other tests on the same machine can cause.
-const OF_A_BUSY_MACHINE: [&str; 3] = ["its disk is slow", "its disk is nearly full", "of memory are used"];
-
-/// The JSON output of a command, and its exit code.
-fn ask(cluster: &Cluster, arguments: &[&str]) -> (Vec<Value>, i32) {
-    let output = cluster.command(arguments).args(["-o", "json", "--timeout", "3s"]).output().unwrap();
-    let said = String::from_utf8_lossy(&output.stderr);
-    let lines: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{error}: {said}"));
-    (lines.as_array().unwrap().clone(), output.status.code().unwrap())
-}
-
-/// The findings of `ios doctor`, as member and problem, without those of a busy machine.
-fn findings(cluster: &Cluster) -> Vec<(Option<u64>, String)> {
-    let (found, _) = ask(cluster, &["doctor"]);
-    let found = found.iter().map(|one| (one["node"].as_u64(), one["what"].as_str().unwrap().to_owned()));
-    found.filter(|(_, what)| !OF_A_BUSY_MACHINE.iter().any(|known| what.contains(known))).collect()
-}
 
 #[test]
 fn members_and_the_cluster_have_a_line_each_and_an_exit_code() {
@@ -82,8 +66,7 @@ fn every_irregularity_of_a_member_is_found() {
     let mut cluster = Cluster::prepare(3, SLOW_ELECTIONS);
     let config = fs::read_to_string(cluster.config()).unwrap();
     cluster.start_member_after(0, "ulimit -n 1000; export IOS_UNSAFE_PERSISTENCE=none");
-    let clock = clock_an_hour_ahead();
-    cluster.start_member_after(1, clock.as_deref().unwrap_or_default());
+    cluster.start_member(1);
     eventually("both have read their file", || (0..2).all(|id| cluster.status(id).is_some()));
     // The configuration of the third member has another client address for n0.
     let other = config.replace(&cluster.client_address(0).to_string(), "localhost:7200");
@@ -99,17 +82,13 @@ fn every_irregularity_of_a_member_is_found() {
     assert!(has(0, "it may open 1000 files, but "), "{found:?}");
     assert!(has(0, "a power loss destroys writes"), "{found:?}");
     assert!(has(2, "configurations of other members: client = \"localhost:7200\" for member 0"), "{found:?}");
-    assert_eq!(has(1, "its clock is"), clock.is_some(), "{found:?}");
-    assert_eq!(found.len(), 3 + usize::from(clock.is_some()), "{found:?}");
-    // `faketime` leaves shared memory behind if it is killed.
-    cluster.signal(1, Signal::TERM);
-    cluster.wait(1);
+    assert_eq!(found.len(), 3, "{found:?}");
 }
 
 /// The highest count of unplanned elections among the members, by their metrics.
 fn unplanned_elections(cluster: &Cluster) -> u64 {
     let count = |id| {
-        let (_, metrics) = crate::startup::get(cluster.http_address(id), "/metrics");
+        let (_, metrics) = get(cluster.http_address(id), "/metrics");
         metrics.lines().find_map(|line| line.strip_prefix("ios_unplanned_elections_total ")?.parse().ok()).unwrap()
     };
     (0..3).map(count).max().unwrap()
@@ -176,66 +155,6 @@ fn two_clusters_are_not_taken_for_one() {
     let output = command.args(["doctor", "-o", "simple", "--endpoints", &endpoints]).output().unwrap();
     let said = String::from_utf8(output.stdout).unwrap();
     assert!(output.status.code() == Some(8) && said.contains("it belongs to another cluster than n0"), "{said}");
-}
-
-/// Shell commands that give a member a wrong clock. None if `faketime` is not installed.
-fn clock_an_hour_ahead() -> Option<String> {
-    let library = "/usr/lib/*/faketime/libfaketimeMT.so.1";
-    let found = Command::new("sh").args(["-c", &format!("ls {library}")]).stderr(Stdio::null()).output().unwrap();
-    let path = String::from_utf8(found.stdout).unwrap().lines().next().map(str::to_owned);
-    if path.is_none() {
-        println!("no clock is set wrong: there is no {library}");
-    }
-    path.map(|path| format!("export LD_PRELOAD={path} FAKETIME=+3600s"))
-}
-
-/// Makes the syncs of a running member slow, by `strace`.
-struct SlowDisk(Child);
-
-impl SlowDisk {
-    fn under(pid: Pid) -> Option<Self> {
-        let delay = "inject=fdatasync:delay_enter=600000";
-        let pid = pid.as_raw_nonzero().to_string();
-        let mut command = Command::new("strace");
-        command.args(["-f", "-p", &pid, "-e", "trace=fdatasync", "-e", delay, "-o", "/dev/null"]);
-        command.stderr(Stdio::null()).spawn().ok().map(Self)
-    }
-}
-
-impl Drop for SlowDisk {
-    fn drop(&mut self) {
-        // On this signal `strace` detaches and lets the member run on.
-        let _ = kill_process(Pid::from_child(&self.0), Signal::TERM);
-        let _ = self.0.wait();
-    }
-}
-
-/// The phase that the last log line about slow requests names as the cause.
-fn phase_at_fault(cluster: &Cluster, id: u8) -> Option<String> {
-    let log = cluster.log(id);
-    let line = log.lines().rfind(|line| line.contains("slow requests"))?;
-    let phase = line.split_once("\"phase\":\"").map(|(_, rest)| rest)?;
-    Some(phase.chars().take_while(|letter| *letter != '"').collect())
-}
-
-#[test]
-fn a_slow_disk_is_named_by_the_log_and_by_the_doctor() {
-    // 500 ms, because the disk of the machine itself may be slow for a moment.
-    let cluster = Cluster::start(1, &format!("{SLOW_ELECTIONS}[node]\nslow_request = \"500ms\"\n"));
-    cluster.leader();
-    cluster.ios(&["put", "a", "0"]);
-    assert_eq!(phase_at_fault(&cluster, 0), None);
-    let Some(disk) = SlowDisk::under(cluster.pid(0)) else { return println!("skipped: strace cannot be run") };
-    eventually("a slow request is blamed on the disk", || {
-        cluster.ios(&["put", "a", "1"]);
-        phase_at_fault(&cluster, 0).as_deref() == Some("sync")
-    });
-    let slow = |one: &Value| one["what"].as_str().unwrap().contains("its disk is slow: one sync of a hundred takes");
-    eventually("the doctor finds the disk slow", || {
-        let (found, code) = ask(&cluster, &["doctor"]);
-        code == 8 && found.iter().any(slow)
-    });
-    drop(disk);
 }
 
 #[test]

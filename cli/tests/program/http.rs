@@ -1,6 +1,10 @@
 //! The HTTP interface at real members: health, keys and values, and text commands.
 
-use crate::fixture::{Cluster, connect, eventually};
+pub use crate::fixture::http::{ask, get};
+use crate::fixture::{
+    Cluster, connect, eventually,
+    http::{exchange, split},
+};
 use rustix::process::Signal;
 use std::{
     io::{Read, Write},
@@ -9,40 +13,8 @@ use std::{
     time::Duration,
 };
 
-/// Sends bytes and returns everything received until the connection ends.
-fn exchange_bytes(address: SocketAddr, bytes: &[u8]) -> Vec<u8> {
-    let mut socket = connect(address);
-    socket.write_all(bytes).unwrap();
-    let mut said = Vec::new();
-    socket.read_to_end(&mut said).unwrap();
-    said
-}
-
-fn exchange(address: SocketAddr, bytes: &[u8]) -> String {
-    String::from_utf8(exchange_bytes(address, bytes)).unwrap()
-}
-
-fn split(said: &str) -> (u16, String) {
-    let (head, body) = said.split_once("\r\n\r\n").unwrap_or_else(|| panic!("no answer: {said:?}"));
-    (head[9..12].parse().unwrap(), body.to_owned())
-}
-
-/// Sends a request and returns the status, head and body of the response.
-pub fn ask(address: SocketAddr, line: &str, headers: &str, body: &[u8]) -> (u16, String, Vec<u8>) {
-    let head = format!("{line} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n{headers}");
-    let head = format!("{head}Content-Length: {}\r\n\r\n", body.len());
-    let said = exchange_bytes(address, &[head.as_bytes(), body].concat());
-    let end = said.windows(4).position(|window| window == b"\r\n\r\n").expect("a head");
-    let head = String::from_utf8(said[..end].to_vec()).unwrap();
-    (head[9..12].parse().unwrap(), head, said[end + 4..].to_vec())
-}
-
 fn status(address: SocketAddr, line: &str, headers: &str, body: &[u8]) -> u16 {
     ask(address, line, headers, body).0
-}
-
-pub fn get(address: SocketAddr, path: &str) -> (u16, String) {
-    split(&exchange(address, format!("GET {path} HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n").as_bytes()))
 }
 
 /// A cluster of one member that leads, and its HTTP address.

@@ -1,8 +1,11 @@
 //! Clients of etcd's JSON gateway at a real member.
 
 use crate::{
-    fixture::Cluster,
-    http::{ask, expect, get},
+    fixture::{
+        Cluster,
+        http::{ask, get},
+    },
+    http::expect,
 };
 use std::{
     io::{Read, Write},

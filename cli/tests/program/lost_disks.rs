@@ -1,8 +1,9 @@
 //! A member that has lost its disk comes back with an empty one, which gets the vote of the old one.
 
-use crate::{
-    fixture::{Cluster, IOS, eventually, shell},
+use crate::fixture::{
+    Cluster, IOS, eventually,
     members::{listed, voters},
+    shell,
 };
 use iosdb_server::directory::Directory;
 use std::{fs, time::Duration};

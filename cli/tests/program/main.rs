@@ -2,6 +2,9 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests about processes, in real time")]
 
+#[path = "../fixture/mod.rs"]
+mod fixture;
+
 mod doctor_advice;
 mod backup;
 mod bad_input;
@@ -17,19 +20,13 @@ mod lost_disks;
 mod automatic_replacement;
 mod deploy;
 mod dev;
-mod differential;
 mod unwritable_disks;
 mod doctor;
 mod addresses;
 mod ownership;
-mod etcd;
-mod etcd_clients;
 mod etcd_import;
-mod etcd_python;
 mod etcd_watch;
-mod fixture;
 mod http;
-mod http_clients;
 mod inspect;
 mod interactive;
 mod json_gateway;
@@ -50,6 +47,5 @@ mod service_registration;
 mod signals;
 mod startup;
 mod store_commands;
-mod tls;
 mod two_clusters;
 mod watch;

@@ -1,8 +1,8 @@
 //! Members are added, removed and moved while clients write.
 
-use crate::{
-    etcd::{etcdctl_at, is_installed},
-    fixture::{Cluster, assert_success, eventually},
+use crate::fixture::{
+    Cluster, eventually,
+    members::{join, voters},
 };
 use iosdb_client::Store;
 use iosdb_core::time::Span;
@@ -47,29 +47,9 @@ impl Load {
     }
 }
 
-/// The ids of the disks with one of these roles in `ios member ls`.
-pub fn listed(cluster: &Cluster, roles: &[&str]) -> Vec<u8> {
-    let rows: Vec<serde_json::Value> = serde_json::from_str(&cluster.ios(&["member", "ls", "-o", "json"])).unwrap();
-    let chosen = rows.iter().filter(|row| roles.iter().any(|role| row["role"] == *role));
-    chosen.map(|row| row["id"].as_u64().unwrap() as u8).collect()
-}
-
-pub fn voters(cluster: &Cluster) -> Vec<u8> {
-    listed(cluster, &["leader", "voter"])
-}
-
 /// The column DISK of the table that `ios member ls` prints.
 pub fn disks(table: &str) -> Vec<String> {
     table.lines().skip(1).filter_map(|row| row.split_whitespace().nth(1)).map(str::to_owned).collect()
-}
-
-/// Starts a new machine as a learner.
-fn join(cluster: &mut Cluster) -> u8 {
-    let id = cluster.add_machine();
-    cluster.start_new_disk(id, &[]);
-    eventually("the new disk runs", || cluster.status(id).is_some_and(|status| status.leader.is_some()));
-    eventually("the new disk has joined", || listed(cluster, &["learner"]).contains(&id));
-    id
 }
 
 fn doctor(cluster: &Cluster) -> String {
@@ -205,26 +185,4 @@ fn a_change_that_cannot_work_is_refused_with_its_reason() {
     cluster.ios(&["member", "remove", &dead.to_string()]);
     cluster.start_member(dead);
     assert_eq!(cluster.wait(dead), Some(0));
-}
-
-#[test]
-fn etcdctl_adds_and_removes_members() {
-    if !is_installed() {
-        return;
-    }
-    let mut cluster = Cluster::start(3, "");
-    cluster.ios(&["put", "a", "1"]);
-    let endpoint = cluster.etcd_address(0).to_string();
-    let etcdctl = |arguments: &[&str]| etcdctl_at(&endpoint, arguments).output().unwrap();
-    let early = etcdctl(&["member", "add", "n3", "--peer-urls", "http://127.0.0.1:1"]);
-    let why = String::from_utf8_lossy(&early.stderr);
-    assert!(!early.status.success() && why.contains("ios serve --id 3 ") && why.contains(" --join "), "{why}");
-
-    let new = join(&mut cluster);
-    assert_success(&etcdctl(&["member", "add", "n3", "--peer-urls", &format!("http://{}", cluster.peer_address(new))]));
-    let list = String::from_utf8(etcdctl(&["member", "list"]).stdout).unwrap();
-    let id_of = |name| list.lines().find(|line| line.contains(name)).unwrap().split(',').next().unwrap();
-    assert_eq!((list.lines().count(), voters(&cluster)), (4, vec![0, 1, 2, 3]), "{list}");
-    assert_success(&etcdctl(&["member", "remove", id_of(", n1,")]));
-    assert_eq!((cluster.wait(1), voters(&cluster)), (Some(0), vec![0, 2, 3]));
 }

@@ -1,14 +1,10 @@
 //! `/metrics` of a real member: its format, its values, and the alerts, dashboard and manual that use its names.
 
-use crate::{
-    fixture::assert_success,
-    http::{get, single},
-};
+use crate::{fixture::http::get, http::single};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
     path::Path,
-    process::{Command, Stdio},
 };
 
 /// Whether a name is valid in Prometheus.
@@ -135,24 +131,4 @@ fn alerts_and_dashboard_use_metrics_that_exist_and_the_page_lists_all() {
     let manual = read("docs/operations.md");
     let listed = names(manual.split_once("\n## Metrics\n").expect("there is a list").1);
     assert_eq!(listed, families.keys().map(String::as_str).collect());
-    check_with_promtool(&page, &root.join("deploy/alerts.yml"));
-}
-
-/// Checks metrics and alerts with `promtool`. Without it the check is skipped, unless `IOS_PROMTOOL_REQUIRED` is set.
-fn check_with_promtool(page: &str, alerts: &Path) {
-    let promtool = |arguments: &[&str]| {
-        let mut command = Command::new("promtool");
-        command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        command.spawn()
-    };
-    let Ok(mut metrics) = promtool(&["check", "metrics"]) else {
-        assert!(std::env::var_os("IOS_PROMTOOL_REQUIRED").is_none_or(|asked| asked.is_empty()), "there is no promtool");
-        return;
-    };
-    std::io::Write::write_all(&mut metrics.stdin.take().unwrap(), page.as_bytes()).unwrap();
-    let output = metrics.wait_with_output().unwrap();
-    assert_success(&output);
-    assert!(output.stderr.is_empty(), "{}", String::from_utf8_lossy(&output.stderr));
-    let rules = promtool(&["check", "rules", alerts.to_str().unwrap()]).unwrap();
-    assert_success(&rules.wait_with_output().unwrap());
 }

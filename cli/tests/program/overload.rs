@@ -1,6 +1,6 @@
 //! Requests that wait for a quorum do not multiply.
 
-use crate::{fixture::Cluster, http::ask};
+use crate::fixture::{Cluster, http::ask};
 use rustix::process::Signal;
 use std::{fs, thread, time::Duration};
 

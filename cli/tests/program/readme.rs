@@ -3,7 +3,10 @@
 
 use crate::{
     dev::Dev,
-    fixture::{Cluster, IOS, assert_success, clean, eventually, own_address},
+    fixture::{
+        Cluster, IOS, assert_success, clean, eventually, own_address,
+        pages::{lines, transcript},
+    },
     register::register,
 };
 use std::{
@@ -16,24 +19,6 @@ use std::{
 const README: &str = include_str!("../../../README.md");
 const OPERATIONS: &str = include_str!("../../../docs/operations.md");
 const STORE: &str = include_str!("../../../docs/store.md");
-
-/// The lines of all fenced blocks of one language.
-pub fn lines(page: &'static str, language: &str) -> Vec<&'static str> {
-    let begin = format!("```{language}\n");
-    page.split(&begin).skip(1).flat_map(|rest| rest.split("```").next().unwrap_or_default().lines()).collect()
-}
-
-/// The commands of a page's transcripts, each with its answer.
-pub fn transcript(page: &'static str) -> Vec<(String, String)> {
-    let mut steps: Vec<(String, String)> = Vec::new();
-    for line in lines(page, "console") {
-        match line.strip_prefix("$ ") {
-            Some(command) => steps.push((command.to_owned(), String::new())),
-            None => steps.last_mut().expect("a block begins with a command").1.push_str(&format!("{line}\n")),
-        }
-    }
-    steps
-}
 
 /// A shell script with these commands, and what it prints.
 fn script(steps: &[(String, String)]) -> (String, String) {

@@ -1,10 +1,10 @@
 //! `ios recover` with real members, whose disks are destroyed.
 
-use crate::{
-    backup::restored,
-    doctor_advice::commands,
-    fixture::{Cluster, IOS, clean, eventually},
-    readme::lines,
+use crate::fixture::{
+    Cluster, IOS,
+    backups::restored,
+    clean, eventually,
+    pages::{commands, lines},
 };
 use std::{fs, process::Command};
 

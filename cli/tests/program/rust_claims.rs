@@ -3,10 +3,7 @@
 #[path = "../../../runtime/client/examples/report.rs"]
 mod report;
 
-use crate::{
-    fixture::{Cluster, eventually},
-    readme::lines,
-};
+use crate::fixture::{Cluster, eventually, pages::lines};
 use iosdb_client::{Hold, Leader, Operation, Store, StoreError, Transaction};
 use iosdb_core::time::Span;
 use rustix::process::Signal;

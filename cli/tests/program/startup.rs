@@ -1,50 +1,16 @@
 //! The start of a member in a difficult environment: unknown host names, missing addresses, and a log that is not read.
 
-use crate::fixture::{Cluster, IOS, TIMEOUT, clean, connect, eventually, own_address};
+use crate::fixture::{Cluster, IOS, Process, TIMEOUT, clean, connect, eventually, http::get, own_address};
 use iosdb_client::ask_report;
 use iosdb_core::{ids::NodeId, time::Span};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use std::{
     fs::{self, File},
     io::{PipeReader, Read, Write, pipe},
     net::{Ipv4Addr, SocketAddr, TcpStream},
-    path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
-    time::{Duration, Instant},
+    path::PathBuf,
+    process::{Command, Stdio},
 };
-
-/// A process that ends with the test.
-struct Process(Child);
-
-impl Process {
-    fn start(command: &mut Command) -> Self {
-        Self(command.spawn().unwrap())
-    }
-
-    /// Sends a signal, and returns the exit code and how long the end took.
-    fn stop(&mut self, signal: Signal) -> (Option<i32>, Duration) {
-        kill_process(Pid::from_child(&self.0), signal).unwrap();
-        self.end()
-    }
-
-    /// Waits for the end, and returns the exit code and how long that took.
-    fn end(&mut self) -> (Option<i32>, Duration) {
-        let begun = Instant::now();
-        let mut code = None;
-        eventually("the process ends", || {
-            code = self.0.try_wait().unwrap();
-            code.is_some()
-        });
-        (code.unwrap().code(), begun.elapsed())
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
 
 /// A full pipe: the next write to it blocks until it is read.
 fn full_pipe() -> (PipeReader, Stdio) {
@@ -113,18 +79,6 @@ fn a_local_cluster_stops_although_its_output_is_not_read() {
     assert_eq!(dev.stop(Signal::TERM).0, Some(0));
 }
 
-/// The status and body of an HTTP response.
-pub fn get(address: SocketAddr, path: &str) -> (u16, String) {
-    let mut socket = connect(address);
-    socket
-        .write_all(format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").as_bytes())
-        .unwrap();
-    let mut said = String::new();
-    socket.read_to_string(&mut said).unwrap();
-    let (head, body) = said.split_once("\r\n\r\n").unwrap_or_else(|| panic!("no answer: {said:?}"));
-    (head[9..12].parse().unwrap(), body.to_owned())
-}
-
 /// A member that runs without others, with a configuration that the test writes.
 struct SingleMember {
     root: tempfile::TempDir,
@@ -189,75 +143,6 @@ fn a_member_whose_own_name_cannot_be_resolved_yet_is_alive_and_not_ready() {
         assert!(TcpStream::connect(single.client).is_err(), "the client port is closed until the member can answer");
         assert_eq!(member.stop(Signal::TERM).0, Some(0));
     }
-}
-
-/// `strace` slows down all reads of one file, as if the state were large. Without `strace` the test is skipped, unless
-/// `IOS_CHAOS_REQUIRED` is set.
-#[cfg(target_os = "linux")]
-#[test]
-fn a_member_that_reads_its_state_is_alive_and_not_ready_and_takes_no_clients() {
-    let cluster = Cluster::prepare(1, "");
-    let (client, http) = (cluster.client_address(0), cluster.http_address(0));
-    // If `strace` is killed, the member runs on. It then stops at the end of its input.
-    let serve = cluster.command(&["serve", "--until-eof"]);
-    let mut slow = Command::new("strace");
-    clean(&mut slow);
-    slow.args(["-f", "-o", "/dev/null", "-e", "trace=pread64", "-e", "inject=pread64:delay_enter=500000", "-P"]);
-    slow.arg(cluster.data(0).join("identity")).arg(serve.get_program()).args(serve.get_args());
-    slow.arg("--data")
-        .arg(cluster.data(0))
-        .stdin(Stdio::piped())
-        .stderr(File::create(cluster.root.path().join("n0.log")).unwrap());
-    let Ok(member) = slow.spawn() else {
-        let required = std::env::var_os("IOS_CHAOS_REQUIRED").is_some_and(|required| !required.is_empty());
-        assert!(!required, "strace is missing");
-        return eprintln!("skipped: strace is missing");
-    };
-    let mut member = Process(member);
-    assert_eq!(get(http, "/livez"), (200, "ok\n".to_owned()));
-    let (code, text) = get(http, "/readyz");
-    assert!(code == 503 && text.contains("opening"), "{code} {text}");
-    assert!(TcpStream::connect(client).is_err(), "the client port is closed until the member can answer");
-    eventually("it is ready", || get(http, "/readyz").0 == 200);
-    assert!(TcpStream::connect(client).is_ok());
-    drop(member.0.stdin.take());
-    assert_eq!(member.end().0, Some(0));
-}
-
-/// Runs a command with another `/etc/hosts`, in its own mount namespace. None if that is not permitted.
-fn with_hosts(hosts: &Path, command: &Command) -> Option<Command> {
-    let script = "mount --bind \"$0\" /etc/hosts && exec \"$@\"";
-    let namespace = |arguments: &[&str]| {
-        let mut command = Command::new("unshare");
-        command.args(arguments).args(["--mount", "sh", "-c", script]).arg(hosts);
-        command
-    };
-    let permitted = [&[][..], &["--map-root-user"]].into_iter().find(|arguments| {
-        let tried = namespace(arguments).arg("true").stderr(Stdio::null()).status();
-        tried.is_ok_and(|status| status.success())
-    })?;
-    let mut inside = namespace(permitted);
-    clean(&mut inside);
-    inside.arg(command.get_program()).args(command.get_args());
-    Some(inside)
-}
-
-#[test]
-fn a_member_starts_as_soon_as_its_name_is_known() {
-    let single = SingleMember::new(|single| {
-        format!("[[member]]\nid = 0\npeer = \"late.invalid:7100\"\nclient = \"{}\"\n", single.client)
-    });
-    let hosts = single.root.path().join("hosts");
-    fs::write(&hosts, "127.0.0.1 localhost\n").unwrap();
-    let Some(mut serve) = with_hosts(&hosts, &single.serve(&[])) else {
-        return eprintln!("skipped: no mount namespace is permitted");
-    };
-    let mut member = Process::start(serve.stderr(File::create(single.log_path()).unwrap()));
-    single.wait_for("cannot be resolved yet");
-    // Written in place, because the bind mount shows this very file.
-    fs::write(&hosts, format!("127.0.0.1 localhost\n{} late.invalid\n", own_address())).unwrap();
-    drop(connect(single.client));
-    assert_eq!(member.stop(Signal::TERM).0, Some(0));
 }
 
 #[test]

@@ -1,17 +1,12 @@
-//! Members that cannot write: their data directory was deleted, or its file system is full or read-only.
+//! Members that cannot write: their data directory was deleted.
 
-use crate::fixture::{Cluster, IOS, SmallDisk, assert_success, clean, eventually};
+use crate::fixture::{Cluster, assert_success, doctor::doctor, eventually};
 use rustix::process::Signal;
 use std::{
     fs::{self, Permissions},
     os::unix::fs::PermissionsExt,
     process::Command,
 };
-
-fn doctor(cluster: &Cluster) -> String {
-    let output = cluster.command(&["doctor", "--timeout", "3s"]).output().unwrap();
-    String::from_utf8(output.stdout).unwrap()
-}
 
 fn delete_data(cluster: &Cluster, id: u8) {
     fs::remove_dir_all(cluster.data(id)).unwrap();
@@ -52,41 +47,6 @@ fn a_member_that_lost_its_directory_leaves_the_others_healthy() {
     assert!(found.lines().filter(|line| line.starts_with("wrong")).all(|line| line.contains(&own)), "{found}");
     cluster.signal(lost, Signal::TERM);
     assert_eq!(cluster.wait(lost), Some(0), "it stops cleanly");
-}
-
-#[test]
-fn a_member_starts_on_a_full_or_read_only_disk_and_goes_on_when_it_may_write() {
-    let mut cluster = Cluster::prepare(1, "[journal]\nsegment_bytes = 2097152\nsegment_records = 1024\n");
-    let Some(disk) = SmallDisk::mount(&cluster.root.path().join("disk"), 9 << 20) else { return };
-    let data = disk.take_data(&cluster, 0);
-    cluster.start_member(0);
-    cluster.ios(&["put", "a", "1"]);
-    cluster.signal(0, Signal::TERM);
-    cluster.wait(0);
-
-    let filler = disk.fill();
-    cluster.start_member(0);
-    eventually("it says so", || cluster.log(0).contains("its disk is full"));
-    assert_eq!(cluster.ios(&["get", "a", "--read", "stale"]), "1\n");
-    let found = doctor(&cluster);
-    assert!(found.contains("its disk is full") && found.contains("the member continues by itself"), "{found}");
-    fs::remove_file(filler).unwrap();
-    cluster.ios(&["put", "a", "2"]);
-    cluster.signal(0, Signal::TERM);
-    cluster.wait(0);
-
-    disk.remount("ro");
-    for command in ["fsck", "inspect"] {
-        let mut ios = Command::new(IOS);
-        clean(&mut ios);
-        assert_success(&ios.arg(command).arg(&data).output().unwrap());
-    }
-    cluster.start_member(0);
-    eventually("it says so", || cluster.log(0).contains("its file system is read-only"));
-    assert_eq!(cluster.ios(&["get", "a", "--read", "stale"]), "2\n");
-    disk.remount("rw");
-    cluster.ios(&["put", "a", "3"]);
-    drop(cluster);
 }
 
 #[test]

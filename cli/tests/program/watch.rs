@@ -2,8 +2,7 @@
 
 use crate::{
     claims::{Running, one_member, wait_for_lines},
-    fixture::{Cluster, eventually},
-    readme::transcript,
+    fixture::{Cluster, eventually, pages::transcript},
 };
 use iosdb_client::Store;
 use iosdb_core::time::Span;

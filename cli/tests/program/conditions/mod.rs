@@ -1,13 +1,15 @@
-//! Provokes each state of the table in `docs/runbook.md`, and sees its metric, log line, finding and alert.
+//! Provokes each state of the table in `docs/runbook.md`, and sees its metric, log line and finding.
 
 mod alerts;
 
 use crate::{
-    fixture::{Cluster, assert_success, connect, eventually},
-    http::{ask, get},
+    fixture::{
+        Cluster, assert_success, connect, eventually,
+        http::{ask, get},
+        pages::{alert_of, read},
+    },
     inspect::find,
 };
-use alerts::{alert_of, assert_alert, constant_series, read};
 use rustix::{io::Errno, process::Signal};
 use serde_json::{Value, json};
 use std::{
@@ -39,22 +41,17 @@ fn metrics(cluster: &Cluster, id: u8) -> String {
     get(cluster.http_address(id), "/metrics").1
 }
 
-fn await_metric(cluster: &Cluster, id: u8, name: &str, value: u8) -> String {
-    let mut page = String::new();
-    eventually(&format!("{name} is {value}"), || {
-        page = metrics(cluster, id);
-        page.contains(&format!("{} {value}\n", metric_of(name)))
-    });
-    page
+fn await_metric(cluster: &Cluster, id: u8, name: &str, value: u8) {
+    let sample = format!("{} {value}\n", metric_of(name));
+    eventually(&format!("{name} is {value}"), || metrics(cluster, id).contains(&sample));
 }
 
-/// Waits for metric, alert and log line.
+/// Waits for metric and log line.
 fn assert_monitored(cluster: &Cluster, id: u8, name: &str) {
-    let page = await_metric(cluster, id, name, 1);
+    await_metric(cluster, id, name, 1);
     let text = promised_text(name);
     let is_it = |line: &str| line.contains(&format!("\"condition\":\"{name}\"")) && line.contains(&text);
     eventually(&format!("{name} is logged"), || cluster.log(id).lines().any(is_it));
-    assert_alert(&alert_of(name), &constant_series(id, &page), true);
 }
 
 fn assert_finding(cluster: &Cluster, id: u8, name: &str) {
@@ -87,7 +84,7 @@ fn assert_not_ready(cluster: &Cluster, id: u8, name: &str) {
 
 /// Waits until a condition has ended, and the log says so.
 fn assert_ends(cluster: &Cluster, id: u8, name: &str) {
-    assert_alert(&alert_of(name), &constant_series(id, &await_metric(cluster, id, name, 0)), false);
+    await_metric(cluster, id, name, 0);
     let is_end = |line: &str| line.contains(&format!("\"condition\":\"{name}\"")) && line.contains("has ended");
     eventually(&format!("the end of {name} is logged"), || cluster.log(id).lines().any(is_end));
 }

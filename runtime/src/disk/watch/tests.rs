@@ -4,7 +4,6 @@ use super::*;
 use crate::disk::{Files, Persistence};
 use bytes::Bytes;
 use iosdb_core::interface::{DiskAction, DiskResult};
-use std::process::{Command, Stdio};
 
 const FIRST: FileId = FileId::Segment(1);
 const SECOND: FileId = FileId::Segment(2);
@@ -99,55 +98,4 @@ fn a_renamed_directory_is_not_gone() {
     // A new directory under the old name does not matter.
     fs::create_dir_all(&fixture.path).unwrap();
     assert_eq!(fixture.finds(), None);
-}
-
-/// A mount, undone when dropped. `None` if the test is not allowed to mount.
-struct Mounted(PathBuf);
-
-impl Mounted {
-    fn new(arguments: &[&str], place: &Path) -> Option<Self> {
-        let mut mount = Command::new("mount");
-        let status = mount.args(arguments).arg(place).stderr(Stdio::null()).status();
-        if !status.is_ok_and(|status| status.success()) {
-            eprintln!("skipped: nothing can be mounted here");
-            return None;
-        }
-        Some(Self(place.to_owned()))
-    }
-}
-
-impl Drop for Mounted {
-    fn drop(&mut self) {
-        // Lazily, because some files there are still open.
-        let status = Command::new("umount").arg("-l").arg(&self.0).status();
-        assert!(status.is_ok_and(|status| status.success()), "{} stays mounted", self.0.display());
-    }
-}
-
-#[test]
-fn a_directory_under_a_mount_is_gone() {
-    for place in ["data", "data/n0"] {
-        let fixture = fixture();
-        let Some(mounted) = Mounted::new(&["-t", "tmpfs", "ios-test"], &fixture.root.path().join(place)) else {
-            return;
-        };
-        let found = fixture.finds().unwrap();
-        assert!(found.contains("is at"), "{place}: {found}");
-        drop(mounted);
-        assert_eq!(fixture.finds(), None, "it is back");
-    }
-}
-
-#[test]
-fn a_bind_mount_shows_the_same_directory_until_it_is_unmounted() {
-    let fixture = fixture();
-    let place = fixture.root.path().join("bound");
-    fs::create_dir(&place).unwrap();
-    let Some(mounted) = Mounted::new(&["--bind", fixture.above().to_str().unwrap()], &place) else { return };
-    let bound = place.join("n0");
-    let folder = Folder::open(&bound).unwrap();
-    assert_eq!(find_replacement(&bound, folder.handle()), None);
-    assert_eq!(find_replacement(&fixture.path, folder.handle()), None, "it has both paths");
-    drop(mounted);
-    assert_eq!(find_replacement(&bound, folder.handle()).unwrap(), format!("nothing is at {}", bound.display()));
 }

@@ -1,11 +1,8 @@
 //! Stock clients of HTTP get the same answers with TLS as without it. With TLS, most of them choose HTTP/2.
-//!
-//! The gate requires all these programs. Elsewhere a missing one is skipped.
 
 use crate::{
-    etcd::write_certificates,
-    fixture::{Cluster, assert_success, eventually, has_tls_tools, is_available, own_address, shell},
-    http::get,
+    fixture::{Cluster, assert_success, certificates::write_certificates, eventually, http::get, own_address, shell},
+    tools::tool,
 };
 use std::{
     collections::BTreeMap,
@@ -15,7 +12,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/program/http_clients");
+const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/compat/http_clients");
 /// The key `a` from the first revision on. Its stream has two lines so far.
 const WATCH: &str = r#"{"create_request": {"key": "YQ==", "start_revision": 1}}"#;
 /// Requests that change nothing, with their statuses.
@@ -55,7 +52,7 @@ struct Client {
 
 impl Client {
     fn command(&self, method: &str, path: &str, body: &str) -> Command {
-        let (mut command, url) = (Command::new(&self.program[0]), format!("{}{path}", self.url));
+        let (mut command, url) = (tool(&self.program[0]), format!("{}{path}", self.url));
         command.args(&self.program[1..]);
         if self.program[0] != "curl" {
             command.args([method, &url, body]).args(&self.files);
@@ -116,15 +113,11 @@ fn clients(cluster: &Cluster, files: &[String]) -> Vec<Client> {
         client(&["curl", "--http2-prior-knowledge"], &plain, "HTTP/2"),
         client(&["curl"], &tls, "HTTP/2"),
     ];
-    if is_available(Command::new("go").arg("version"), "IOS_ETCD_GO_REQUIRED") {
-        let program = cluster.root.path().join("client").display().to_string();
-        let built = Command::new("go").args(["build", "-o", &program, "client.go"]).current_dir(SOURCES).output();
-        assert_success(&built.expect("Go is installed"));
-        clients.push(client(&[&program], &tls, "HTTP/2"));
-    }
-    if is_available(Command::new("node").args(["-e", "fetch"]), "IOS_ETCD3_REQUIRED") {
-        clients.push(client(&["node", &format!("{SOURCES}/client.js")], &tls, "HTTP/1"));
-    }
+    let program = cluster.root.path().join("client").display().to_string();
+    let built = tool("go").args(["build", "-o", &program, "client.go"]).current_dir(SOURCES).output();
+    assert_success(&built.unwrap());
+    clients.push(client(&[&program], &tls, "HTTP/2"));
+    clients.push(client(&["node", &format!("{SOURCES}/client.js")], &tls, "HTTP/1"));
     clients
 }
 
@@ -142,9 +135,6 @@ fn compare(clients: &[Client], requests: &[(&str, &str, &str, u16)]) {
 }
 
 fn check_clients(has_client_ca: bool) {
-    if !has_tls_tools() {
-        return;
-    }
     let (mut cluster, files) = start(has_client_ca);
     let clients = clients(&cluster, &files);
     compare(&clients, &READS);
@@ -162,9 +152,7 @@ fn check_clients(has_client_ca: bool) {
     for curl in clients.iter().filter(|client| client.program[0] == "curl") {
         assert_eq!(curl.ask("PUT", "/keys/long", &format!("@{}", long.display())).status, 413, "{curl:?}");
     }
-    if is_available(Command::new("prometheus").arg("--version"), "IOS_PROMTOOL_REQUIRED") {
-        check_prometheus(&cluster, &files);
-    }
+    check_prometheus(&cluster, &files);
     cluster.kill(1);
     eventually("the quorum is lost", || get(cluster.http_address(0), "/readyz").0 == 503);
     compare(&clients, &WITHOUT_QUORUM);
@@ -181,6 +169,7 @@ fn check_prometheus(cluster: &Cluster, files: &[String]) {
     let jobs = job("http", cluster.http_address(0)) + &job("https", cluster.etcd_address(0));
     fs::write(format!("{root}/jobs.yml"), format!("global: {{scrape_interval: 1s}}\nscrape_configs:\n{jobs}")).unwrap();
     let address = SocketAddr::from((own_address(), 9090));
+    tool("prometheus");
     let _prometheus = shell(&format!(
         "prometheus --config.file {root}/jobs.yml --storage.tsdb.path {root}/series --web.listen-address {address}"
     ));

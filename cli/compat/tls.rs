@@ -1,8 +1,8 @@
 //! Certificates as `openssl` makes them, at a real member: their kinds, their renewal, and what the log says.
 
 use crate::{
-    fixture::{Cluster, IOS, assert_success, connect, eventually, has_tls_tools, shell},
-    http::get,
+    fixture::{Cluster, IOS, assert_success, connect, eventually, http::get, shell},
+    tools::tool,
 };
 use std::{fs, io::Write, process::Command};
 
@@ -13,13 +13,13 @@ const P521: &str = "ecparam -name secp521r1 -genkey";
 struct Member(Cluster);
 
 impl Member {
-    /// With the authority `ca`, and its certificate `good`. `None` without the tools.
-    fn prepare() -> Option<Self> {
-        has_tls_tools().then_some(())?;
+    /// With the authority `ca`, and its certificate `good`.
+    fn prepare() -> Self {
+        tool("openssl");
         let member = Self(Cluster::prepare(1, ""));
         member.self_sign("ca", P256);
         member.issue("good", "ca", P256, 30, "");
-        Some(member)
+        member
     }
 
     fn run(&self, line: &str) {
@@ -70,7 +70,7 @@ impl Member {
     /// Whether curl is served with this certificate, by TLS 1.2 and by TLS 1.3.
     fn serves(&self, client: &str) -> [bool; 2] {
         ["1.2", "1.3"].map(|version| {
-            let mut curl = Command::new("curl");
+            let mut curl = tool("curl");
             curl.args(["-sf", "--noproxy", "*", "--tls-max", version, "--cacert", "trusted.crt"]);
             curl.args(["--cert", &format!("{client}.crt"), "--key", &format!("{client}.key")]);
             curl.arg(format!("https://{}/livez", self.0.etcd_address(0))).current_dir(self.0.root.path());
@@ -90,7 +90,7 @@ impl Member {
 
 #[test]
 fn the_kinds_of_certificates_that_etcd_accepts_are_accepted() {
-    let Some(mut member) = Member::prepare() else { return };
+    let mut member = Member::prepare();
     member.self_sign("ca521", P521);
     member.issue("p521", "ca521", P521, 30, "");
     member.self_sign("self", P256);
@@ -103,7 +103,7 @@ fn the_kinds_of_certificates_that_etcd_accepts_are_accepted() {
 
 #[test]
 fn a_self_signed_certificate_serves_both_sides_of_an_import() {
-    let Some(mut source) = Member::prepare() else { return };
+    let mut source = Member::prepare();
     source.self_sign("self", P256);
     source.issue_version_1("version-1", "ca", 30);
     source.start("self", "self.crt ca.crt");
@@ -121,7 +121,7 @@ fn a_self_signed_certificate_serves_both_sides_of_an_import() {
 
 #[test]
 fn certificates_that_prove_nothing_are_refused() {
-    let Some(mut member) = Member::prepare() else { return };
+    let mut member = Member::prepare();
     // Another authority with the name of the trusted one, and a certificate that is trusted but is no authority.
     member.run(&format!("openssl {P256} >false.key; openssl req -x509 -key false.key -subj /CN=ca -out false.crt"));
     member.issue_version_1("forged", "false", 30);
@@ -148,7 +148,7 @@ fn certificates_that_prove_nothing_are_refused() {
 
 #[test]
 fn failed_handshakes_are_counted_and_logged_at_a_limited_rate() {
-    let Some(mut member) = Member::prepare() else { return };
+    let mut member = Member::prepare();
     member.start("good", "ca.crt");
     drop(connect(member.0.etcd_address(0)));
     for _ in 0..100 {
@@ -161,7 +161,7 @@ fn failed_handshakes_are_counted_and_logged_at_a_limited_rate() {
 
 #[test]
 fn an_expired_certificate_does_not_replace_a_good_one() {
-    let Some(mut member) = Member::prepare() else { return };
+    let mut member = Member::prepare();
     member.issue("expired", "ca", P256, -1, "");
     member.issue("renewed", "ca", P256, 60, "");
     member.start("good", "ca.crt");
@@ -180,7 +180,7 @@ fn an_expired_certificate_does_not_replace_a_good_one() {
 
 #[test]
 fn a_member_with_tls_warns_that_its_other_ports_are_open() {
-    let Some(mut member) = Member::prepare() else { return };
+    let mut member = Member::prepare();
     member.start("good", "ca.crt");
     member.wait_for_log("TLS protects only the port for clients of etcd");
     assert!(member.0.log(0).contains(&format!("{},", member.0.client_address(0))));

@@ -1,8 +1,7 @@
 //! The differential test: the same requests go to Ios and to a real etcd. All answers, all events and the stored state
 //! are equal, except for the differences that `docs/etcd.md` lists. Each of those must occur.
 //!
-//! `IOS_DIFFERENTIAL_REQUESTS` is the number of random requests, and `IOS_DIFFERENTIAL_SEED` chooses them. Without the
-//! etcd of `.ci/get-etcd` in `PATH` the test is skipped, unless `IOS_ETCD_REQUIRED` is set, as in the gate.
+//! `IOS_DIFFERENTIAL_REQUESTS` is the number of random requests, and `IOS_DIFFERENTIAL_SEED` chooses them.
 
 mod corners;
 mod generator;
@@ -11,7 +10,8 @@ mod watches;
 
 use crate::{
     etcd_import::Etcd,
-    fixture::{Cluster, is_required, own_address},
+    fixture::{Cluster, own_address},
+    tools::{INSTALL, require, tool},
 };
 use generator::Generator;
 use iosdb_gateway::{
@@ -32,11 +32,10 @@ use server::Server;
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::Debug,
-    process::Command,
 };
 use watches::Stream;
 
-const PAGE: &str = include_str!("../../../../docs/etcd.md");
+const PAGE: &str = include_str!("../../../docs/etcd.md");
 const RANGE: &str = "KV/Range";
 const PUT: &str = "KV/Put";
 const TXN: &str = "KV/Txn";
@@ -313,18 +312,11 @@ impl Comparison {
     }
 }
 
-/// Whether `etcd` is the release that the list of differences is about.
-fn has_etcd() -> bool {
-    let version = Command::new("etcd").arg("--version").output().map(|output| output.stdout).unwrap_or_default();
-    let version = String::from_utf8_lossy(&version);
+/// Fails unless `etcd` is the release that the list of differences is about.
+fn require_etcd_3_5() {
+    let version = require(tool("etcd").arg("--version"));
     let patch = version.lines().next().and_then(|line| line.strip_prefix("etcd Version: 3.5.")?.parse::<u32>().ok());
-    let is_there = patch.is_some_and(|patch| patch >= 30);
-    let advice = "this needs etcd 3.5.30: PATH=$(.ci/get-etcd target/etcd-3.5):$PATH";
-    assert!(is_there || !is_required("IOS_ETCD_REQUIRED"), "{advice}");
-    if !is_there {
-        eprintln!("skipped: {advice}");
-    }
-    is_there
+    assert!(patch.is_some_and(|patch| patch >= 30), "this needs etcd 3.5.30 or a later 3.5. {INSTALL}\n{version}");
 }
 
 fn setting(name: &str, default: u64) -> u64 {
@@ -340,12 +332,10 @@ fn listed() -> BTreeSet<&'static str> {
 
 #[test]
 fn ios_and_etcd_differ_only_in_the_listed_ways() {
-    if !has_etcd() {
-        return;
-    }
+    require_etcd_3_5();
     let (requests, seed) = (setting("IOS_DIFFERENTIAL_REQUESTS", 2000), setting("IOS_DIFFERENTIAL_SEED", 1));
     let cluster = Cluster::start(1, "");
-    let etcd = Etcd::start(own_address(), cluster.root.path()).expect("it is installed");
+    let etcd = Etcd::start(own_address(), cluster.root.path());
     cluster.leader();
     let mut servers = [cluster.etcd_address(0), etcd.address.parse().unwrap()].map(Server::connect);
     let mut comparison = Comparison {

@@ -1,35 +1,20 @@
 //! Clients of etcd at a cluster of Ios, with etcd's own command line program.
-//!
-//! Without `etcdctl` these tests are skipped, unless `IOS_ETCDCTL_REQUIRED` is set.
 
 use crate::{
-    backup::restored,
-    fixture::{Cluster, assert_success, connect, eventually, is_required},
+    fixture::{
+        Cluster, Process, assert_success,
+        backups::{delete_a_secret, has_no_secret, restored},
+        certificates::write_certificates,
+        connect, eventually,
+        members::{join, voters},
+    },
+    tools::tool,
 };
-use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use std::{
     fs,
     io::{BufRead, BufReader, Read, Write},
-    path::Path,
-    process::{Child, Command, Stdio},
+    process::{Command, Stdio},
 };
-
-/// A process that is killed when the test ends.
-pub struct Process(pub Child);
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-pub fn is_installed() -> bool {
-    let is_there = Command::new("etcdctl").arg("version").env("ETCDCTL_API", "3").output().is_ok();
-    let is_required = is_required("IOS_ETCDCTL_REQUIRED");
-    assert!(is_there || !is_required, "there is no etcdctl");
-    is_there
-}
 
 fn etcdctl(cluster: &Cluster, members: &[u8], arguments: &[&str]) -> Command {
     let endpoints: Vec<String> = members.iter().map(|id| cluster.etcd_address(*id).to_string()).collect();
@@ -38,7 +23,7 @@ fn etcdctl(cluster: &Cluster, members: &[u8], arguments: &[&str]) -> Command {
 
 /// Runs `etcdctl` with these endpoints.
 pub fn etcdctl_at(endpoints: &str, arguments: &[&str]) -> Command {
-    let mut command = Command::new("etcdctl");
+    let mut command = tool("etcdctl");
     command.args(["--endpoints", endpoints]).args(arguments).env("ETCDCTL_API", "3");
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     command
@@ -103,9 +88,6 @@ fn check(cluster: &Cluster, arguments: &str, expected: &str) {
 
 #[test]
 fn etcdctl_does_what_its_users_know() {
-    if !is_installed() {
-        return;
-    }
     let cluster = Cluster::start(3, "");
     cluster.leader();
     KEYS.iter().for_each(|(arguments, expected)| check(&cluster, arguments, expected));
@@ -117,20 +99,17 @@ fn etcdctl_does_what_its_users_know() {
     assert_eq!(ask(&cluster, "alarm list", ""), "");
 
     // A snapshot is saved from one member.
-    crate::backup::delete_a_secret(&cluster);
+    delete_a_secret(&cluster);
     let snapshot = cluster.root.path().join("snapshot");
     let save = etcdctl(&cluster, &[0], &["snapshot", "save", snapshot.to_str().unwrap()]);
     assert!(said(save, "").contains("saved"));
-    assert!(crate::backup::has_no_secret(&snapshot));
+    assert!(has_no_secret(&snapshot));
     let restored = restored(1, &snapshot, &[]);
     assert_eq!(restored.ios(&["get", "s"]), "1\n");
 }
 
 #[test]
 fn etcdctl_keeps_leases() {
-    if !is_installed() {
-        return;
-    }
     let cluster = Cluster::start(3, "");
     cluster.leader();
     let check = |arguments: &str, expected: &str| check(&cluster, arguments, expected);
@@ -149,9 +128,6 @@ fn etcdctl_keeps_leases() {
 
 #[test]
 fn a_leader_moves_at_the_command_of_etcdctl() {
-    if !is_installed() {
-        return;
-    }
     let cluster = Cluster::start(3, "");
     let leader = cluster.leader();
     let target = (leader + 1) % 3;
@@ -163,9 +139,6 @@ fn a_leader_moves_at_the_command_of_etcdctl() {
 
 #[test]
 fn a_watch_loses_nothing_when_the_leader_dies() {
-    if !is_installed() {
-        return;
-    }
     let mut cluster = Cluster::start(3, "");
     let leader = cluster.leader();
     let others = [(leader + 1) % 3, (leader + 2) % 3];
@@ -200,9 +173,6 @@ fn a_watch_loses_nothing_when_the_leader_dies() {
 
 #[test]
 fn locks_of_etcdctl_and_ios_exclude_each_other() {
-    if !is_installed() {
-        return;
-    }
     let cluster = Cluster::start(1, "");
     cluster.leader();
     let held = cluster.root.path().join("held");
@@ -229,24 +199,8 @@ fn locks_of_etcdctl_and_ios_exclude_each_other() {
     assert_success(&lock(&["x", "--", "true"]).output().unwrap());
 }
 
-/// Writes an authority, and a certificate by it for these members and their clients, to `ca`, `cert` and `key`.
-pub fn write_certificates(root: &Path, names: Vec<String>) {
-    let mut params = CertificateParams::default();
-    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    params.distinguished_name.push(DnType::CommonName, "authority");
-    let authority = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
-    let key = KeyPair::generate().unwrap();
-    let certificate = CertificateParams::new(names).unwrap().signed_by(&key, &authority).unwrap();
-    for (name, text) in [("ca", authority.pem()), ("cert", certificate.pem()), ("key", key.serialize_pem())] {
-        fs::write(root.join(name), text).unwrap();
-    }
-}
-
 #[test]
 fn clients_with_a_certificate_use_tls() {
-    if !is_installed() {
-        return;
-    }
     let root = tempfile::tempdir().unwrap();
     let path = |name: &str| root.path().join(name).display().to_string();
     let (ca, cert, key) = (path("ca"), path("cert"), path("key"));
@@ -282,9 +236,6 @@ fn clients_with_a_certificate_use_tls() {
 
 #[test]
 fn a_member_without_a_quorum_serves_snapshots_leases_and_watches() {
-    if !is_installed() {
-        return;
-    }
     let mut cluster = Cluster::start(3, "");
     // The leader does not know at once that it is alone.
     let left = cluster.leader();
@@ -307,4 +258,23 @@ fn a_member_without_a_quorum_serves_snapshots_leases_and_watches() {
     for expected in ["\"created\":true", "\"created\":true", "a2VwdA=="] {
         assert!(lines.next().unwrap().contains(expected), "{expected}");
     }
+}
+
+#[test]
+fn etcdctl_adds_and_removes_members() {
+    let mut cluster = Cluster::start(3, "");
+    cluster.ios(&["put", "a", "1"]);
+    let endpoint = cluster.etcd_address(0).to_string();
+    let etcdctl = |arguments: &[&str]| etcdctl_at(&endpoint, arguments).output().unwrap();
+    let early = etcdctl(&["member", "add", "n3", "--peer-urls", "http://127.0.0.1:1"]);
+    let why = String::from_utf8_lossy(&early.stderr);
+    assert!(!early.status.success() && why.contains("ios serve --id 3 ") && why.contains(" --join "), "{why}");
+
+    let new = join(&mut cluster);
+    assert_success(&etcdctl(&["member", "add", "n3", "--peer-urls", &format!("http://{}", cluster.peer_address(new))]));
+    let list = String::from_utf8(etcdctl(&["member", "list"]).stdout).unwrap();
+    let id_of = |name| list.lines().find(|line| line.contains(name)).unwrap().split(',').next().unwrap();
+    assert_eq!((list.lines().count(), voters(&cluster)), (4, vec![0, 1, 2, 3]), "{list}");
+    assert_success(&etcdctl(&["member", "remove", id_of(", n1,")]));
+    assert_eq!((cluster.wait(1), voters(&cluster)), (Some(0), vec![0, 2, 3]));
 }

@@ -1,11 +1,15 @@
 //! Tests of the page of `sim diagram` in a real browser: it draws all of its data, and its handlers are quick.
 //!
 //! Opened with `#selftest`, the page shows everything, counts the elements it draws, zooms, filters and searches, and
-//! writes the results into itself; the browser then prints the page. Without a browser the test prints a message and
-//! passes, unless `IOS_BROWSER_REQUIRED` is set.
+//! writes the results into itself; the browser then prints the page.
+//!
+//! This file is a test of the package `sim`, because only that package links the simulator.
 
 use iosdb_sim::{
-    diagram::{Window, diagram, html, model::Counts},
+    diagram::{
+        Window, diagram, html,
+        model::{Counts, Diagram},
+    },
     scenario::Scenario,
     world::World,
 };
@@ -49,40 +53,39 @@ struct Seen {
     events: usize,
 }
 
+fn draw(text: &str) -> Diagram {
+    let scenario: Scenario = text.parse().expect("the scenario is well formed");
+    diagram(&mut World::default(), "test.ios", text, &scenario, Window::default()).0
+}
+
 #[test]
-fn a_browser_draws_what_the_data_holds_and_answers_at_once() {
-    let Some(browser) = BROWSERS.into_iter().find(|name| Command::new(name).arg("--version").output().is_ok()) else {
-        assert!(
-            std::env::var_os("IOS_BROWSER_REQUIRED").is_none_or(|asked| asked.is_empty()),
-            "none of {BROWSERS:?} is here, and one must be"
-        );
-        return println!("skipped: none of {BROWSERS:?} is here");
-    };
+fn browser_draws_all_events() {
     for (text, least) in [(BUSY, 5_000), (BROKEN, 50)] {
-        let scenario: Scenario = text.parse().expect("the scenario is well formed");
-        let (diagram, _) = diagram(&mut World::default(), "test.ios", text, &scenario, Window::default());
-        let page = html(&diagram);
-        let mut seen = look(browser, &page);
-        // Other load on the machine may slow down all handlers of one attempt, but hardly of three.
-        for _ in 0..2 {
-            if seen.measured.values().any(|took| *took >= HANDLER_MAX) {
-                seen = look(browser, &page);
-            }
-        }
+        let diagram = draw(text);
+        let seen = look(&html(&diagram));
         assert!(diagram.size() >= least, "{} events", diagram.size());
         assert_eq!(seen.events, diagram.size());
         assert_eq!(seen.even, diagram.counts(), "with idle time shortened");
         assert_eq!(seen.linear, diagram.counts(), "in true time");
-        println!("{} events: {:?}; medians in ms: {:?}", seen.events, seen.even, seen.measured);
-        for handler in ["zoom", "filter", "search", "pan", "point"] {
-            let took = seen.measured[handler];
-            assert!(took < HANDLER_MAX, "{handler} takes {took} ms at {} events", seen.events);
-        }
     }
 }
 
+#[test]
+fn timed_handlers_of_a_large_page_are_quick() {
+    let page = html(&draw(BUSY));
+    let is_quick = |_| {
+        let measured = look(&page).measured;
+        println!("medians in ms: {measured:?}");
+        ["zoom", "filter", "search", "pan", "point"].iter().all(|handler| measured[*handler] < HANDLER_MAX)
+    };
+    // Other load on the machine may slow down all handlers of one attempt, but hardly of three.
+    assert!((0..3).any(is_quick), "a handler takes {HANDLER_MAX} ms or more");
+}
+
 /// Runs the page's self-test in the browser and returns its results.
-fn look(browser: &str, page: &str) -> Seen {
+fn look(page: &str) -> Seen {
+    let browser = BROWSERS.into_iter().find(|name| Command::new(name).arg("--version").output().is_ok());
+    let browser = browser.expect("Chromium is missing. To install the tools of these tests: cli/compat/install");
     let folder = tempfile::tempdir().expect("a folder can be made");
     let file = folder.path().join("page.html");
     std::fs::write(&file, page).expect("the page can be written");

@@ -1,28 +1,25 @@
-//! The tests of Python's clients of etcd, against Ios. `.ci/run` installs the clients.
-//!
-//! Without them these tests are skipped, unless `IOS_ETCD_PYTHON_REQUIRED` is set.
+//! The tests of Python's clients of etcd, against Ios.
 
-use crate::fixture::{Cluster, clean, is_required};
+use crate::{
+    fixture::{Cluster, clean},
+    tools::{require, tool},
+};
 use std::process::{Command, Output};
 
-/// The tests that fail, with the reasons: `cli/tests/etcd-suites/run` compares with the same list.
-const EXCEPTIONS: &str = include_str!("../etcd-suites/exceptions");
+/// The tests that fail, with the reasons: `cli/compat/etcd-suites/run` compares with the same list.
+const EXCEPTIONS: &str = include_str!("etcd-suites/exceptions");
 
 fn python(arguments: &[&str]) -> Command {
-    let mut command = Command::new("python3");
+    let mut command = tool("python3");
     command.args(arguments);
     clean(&mut command);
     command
 }
 
 /// The directory where Python has the clients with their tests.
-pub fn directory() -> Option<String> {
-    let found =
-        python(&["-c", "import aetcd, etcd3gw.tests, oslotest, pytest_asyncio, sys; print(sys.prefix)"]).output();
-    let output = found.ok().filter(|output| output.status.success());
-    let is_required = is_required("IOS_ETCD_PYTHON_REQUIRED");
-    assert!(output.is_some() || !is_required, "there is no Python with aetcd, etcd3gw and what their tests need");
-    output.map(|output| String::from_utf8(output.stdout).unwrap().trim().to_owned())
+pub fn directory() -> String {
+    let program = "import aetcd, etcd3gw.tests, oslotest, pytest_asyncio, sys; print(sys.prefix)";
+    require(&mut python(&["-c", program])).trim().to_owned()
 }
 
 /// Runs the tests at `place` except for those in `left_out` and the known failures.
@@ -41,9 +38,7 @@ const PYTEST: [&str; 7] = ["-m", "pytest", "-q", "-p", "no:cacheprovider", "-o",
 /// out.
 #[test]
 fn the_tests_of_etcd3gw_pass() {
-    if directory().is_none() {
-        return;
-    }
+    directory();
     // One above the port that a test of loopback names has.
     let port = 10_001 + std::process::id() % 10_000;
     let mut cluster = Cluster::prepare_as(1, |addresses| {
@@ -61,7 +56,7 @@ fn the_tests_of_etcd3gw_pass() {
 /// This client speaks gRPC. Tests that watch or wait for many seconds are left out.
 #[test]
 fn the_tests_of_aetcd_pass() {
-    let Some(directory) = directory() else { return };
+    let directory = directory();
     let cluster = Cluster::start(1, "");
     cluster.leader();
     let mut pytest = python(&PYTEST);

@@ -1,15 +1,13 @@
 //! The programs of `docs/etcd-clients.md`, with the client libraries that they name.
-//!
-//! `.ci/run` installs those. Where one is missing, its test is skipped, unless a variable requires it.
 
 use crate::{
     etcd_python,
-    fixture::{Cluster, clean, is_available},
-    readme::lines,
+    fixture::{Cluster, clean, pages::lines},
+    tools::{require, tool},
 };
 use std::{fs, path::Path, process::Command};
 
-const PAGE: &str = include_str!("../../../docs/etcd-clients.md");
+const PAGE: &str = include_str!("../../docs/etcd-clients.md");
 
 /// Runs the page's program in one language, with the address of a cluster. `command` makes a command of the program.
 fn run(language: &'static str, greeting: &str, command: impl FnOnce(&Path, String) -> Command) {
@@ -28,23 +26,21 @@ fn run(language: &'static str, greeting: &str, command: impl FnOnce(&Path, Strin
 
 /// Runs a program that is an argument of its interpreter.
 fn interpret(interpreter: &str, option: &str, program: String) -> Command {
-    let mut command = Command::new(interpreter);
+    let mut command = tool(interpreter);
     command.args([option, &program]);
     command
 }
 
 #[test]
 fn the_program_in_python_runs() {
-    if etcd_python::directory().is_some() {
-        run("python", "hello from Python", |_, program| interpret("python3", "-c", program));
-    }
+    etcd_python::directory();
+    run("python", "hello from Python", |_, program| interpret("python3", "-c", program));
 }
 
 #[test]
 fn the_program_in_javascript_runs() {
-    if is_available(&mut interpret("node", "-e", "require('etcd3')".to_owned()), "IOS_ETCD3_REQUIRED") {
-        run("js", "hello from JavaScript", |_, program| interpret("node", "-e", program));
-    }
+    require(&mut interpret("node", "-e", "require('etcd3')".to_owned()));
+    run("js", "hello from JavaScript", |_, program| interpret("node", "-e", program));
 }
 
 /// Where Debian has the libraries of Go.
@@ -53,7 +49,7 @@ const GO_PATH: &str = "/usr/share/gocode";
 const GO_PACKAGES: [&str; 2] = ["go.etcd.io/etcd/client/v3", "go.etcd.io/etcd/clientv3"];
 
 fn go(arguments: &[&str]) -> Command {
-    let mut command = Command::new("go");
+    let mut command = tool("go");
     command.args(arguments).env("GOPATH", GO_PATH).env("GO111MODULE", "off").env("GOFLAGS", "");
     command
 }
@@ -61,11 +57,10 @@ fn go(arguments: &[&str]) -> Command {
 #[test]
 fn the_program_in_go_runs() {
     let [on_page, in_debian] = GO_PACKAGES;
-    if is_available(&mut go(&["list", in_debian]), "IOS_ETCD_GO_REQUIRED") {
-        run("go", "hello from Go", |directory, program| {
-            let path = directory.join("main.go");
-            fs::write(&path, program.replace(on_page, in_debian)).unwrap();
-            go(&["run", path.to_str().unwrap()])
-        });
-    }
+    require(&mut go(&["list", in_debian]));
+    run("go", "hello from Go", |directory, program| {
+        let path = directory.join("main.go");
+        fs::write(&path, program.replace(on_page, in_debian)).unwrap();
+        go(&["run", path.to_str().unwrap()])
+    });
 }

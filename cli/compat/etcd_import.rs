@@ -1,0 +1,203 @@
+//! `ios import --etcd` and `ios export --etcd` with a real etcd.
+
+use crate::{
+    etcdctl::etcdctl_at,
+    fixture::{
+        Cluster, IOS, Process, assert_success,
+        certificates::write_certificates,
+        clean, eventually,
+        import::{ADDRESSES, Import, PAGE, cluster, revision},
+        own_address,
+        pages::lines,
+    },
+    tools::{search_path, tool},
+};
+use std::{
+    net::Ipv4Addr,
+    path::Path,
+    process::{Command, Stdio},
+};
+
+/// A member of etcd.
+pub struct Etcd {
+    pub address: String,
+    url: String,
+    /// The certificates for its clients, as options of `etcdctl` and of `ios import`.
+    certificates: Vec<String>,
+    _process: Process,
+}
+
+impl Etcd {
+    pub fn start(address: Ipv4Addr, directory: &Path) -> Self {
+        Self::serve(address, "http", directory, Vec::new())
+    }
+
+    /// As [`Etcd::start`], with TLS. Clients need a certificate too.
+    fn start_with_tls(address: Ipv4Addr, directory: &Path) -> Self {
+        write_certificates(directory, vec![address.to_string()]);
+        let file = |name: &str| directory.join(name).display().to_string();
+        let certificates = [("--cacert", "ca"), ("--cert", "cert"), ("--key", "key")];
+        let certificates = certificates.map(|(option, name)| [option.to_owned(), file(name)]).concat();
+        Self::serve(address, "https", directory, certificates)
+    }
+
+    fn serve(address: Ipv4Addr, scheme: &str, directory: &Path, certificates: Vec<String>) -> Self {
+        let (url, peers) = (format!("{scheme}://{address}:2379"), format!("http://{address}:2380"));
+        let mut command = tool("etcd");
+        clean(&mut command);
+        command.args(["--log-level", "error", "--data-dir"]).arg(directory.join("etcd"));
+        command.args(["--listen-client-urls", &url, "--advertise-client-urls", &url]);
+        command.args(["--listen-peer-urls", &peers, "--initial-advertise-peer-urls", &peers]);
+        command.args(["--initial-cluster", &format!("default={peers}")]);
+        if let [_, authority, _, certificate, _, key] = &certificates[..] {
+            command.args(["--client-cert-auth", "--trusted-ca-file", authority]);
+            command.args(["--cert-file", certificate, "--key-file", key]);
+        }
+        let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
+        let address = format!("{address}:2379");
+        let etcd = Self { address, url, certificates, _process: Process(child.unwrap()) };
+        eventually("etcd serves", || etcd.ask(&["endpoint", "health"]).contains("is healthy"));
+        etcd
+    }
+
+    fn ask(&self, arguments: &[&str]) -> String {
+        let output = etcdctl_at(&self.url, arguments).args(&self.certificates).output().unwrap();
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    }
+}
+
+#[test]
+fn etcd_is_imported_even_if_it_restarts() {
+    let (to, address) = (cluster(), own_address());
+    let etcd = Etcd::start(address, to.root.path());
+    let lease = etcd.ask(&["lease", "grant", "60"]);
+    let lease = lease.split(' ').nth(1).expect("the id is the second word");
+    etcd.ask(&["put", "a", "1", "--lease", lease]);
+    etcd.ask(&["put", "b", "1"]);
+    let mut import = Import::start(&to, &etcd.url, &[]);
+    import.expect("2 keys are copied");
+    etcd.ask(&["del", "b"]);
+    eventually("the deletion is copied", || to.ios(&["ls"]) == "a, 1\n");
+    drop(etcd);
+    import.expect("trying again");
+    let etcd = Etcd::start(address, to.root.path());
+    etcd.ask(&["put", "c", "1"]);
+    eventually("a new key is copied", || to.ios(&["ls"]) == "a, 1\nc, 1\n");
+    let ended = import.end();
+    assert!(ended.code == Some(0) && ended.answer.contains("the same 2 keys and 1 leases"), "{ended:?}");
+    assert!(to.ios(&["lease", "show", lease]).ends_with("\na\n"));
+}
+
+#[test]
+fn an_etcd_with_tls_is_imported() {
+    let to = cluster();
+    let etcd = Etcd::start_with_tls(own_address(), to.root.path());
+    etcd.ask(&["put", "a", "1"]);
+    let certificates: Vec<&str> = etcd.certificates.iter().map(|word| &**word).collect();
+    let refused = Import::start(&to, &etcd.url, &certificates[..2]).wait();
+    assert!(refused.code == Some(6) && refused.notices.contains("etcd: "), "without a certificate: {refused:?}");
+    let mut import = Import::start(&to, &etcd.url, &certificates);
+    import.expect("1 keys are copied");
+    etcd.ask(&["put", "b", "1"]);
+    eventually("a new key is copied", || to.ios(&["ls"]) == "a, 1\nb, 1\n");
+    let ended = import.end();
+    assert!(ended.code == Some(0) && ended.answer.contains("the same 2 keys"), "{ended:?}");
+}
+
+/// Both commands on the page: to Ios with a prefix, and to etcd.
+#[test]
+fn etcdctl_mirrors_in_both_directions() {
+    let ios = cluster();
+    let etcd = Etcd::start(own_address(), ios.root.path());
+    let etcd = etcd.address.clone();
+    let ios = ios.etcd_address(0).to_string();
+    let value = |address: &str, key: &str| {
+        let found = etcdctl_at(address, &["get", key, "--print-value-only"]).output().unwrap();
+        String::from_utf8(found.stdout).unwrap()
+    };
+    let commands: Vec<&str> = lines(PAGE, "sh").into_iter().filter(|line| line.contains("make-mirror")).collect();
+    assert_eq!(commands.len(), 2);
+    for (command, [from, to]) in commands.iter().zip([[&etcd, &ios], [&ios, &etcd]]) {
+        let put = |key, value| assert!(etcdctl_at(from, &["put", key, value]).output().unwrap().status.success());
+        put("config/a", from);
+        let command = command.replace(ADDRESSES[0], &etcd).replace(ADDRESSES[1], &ios);
+        let mut mirror = tool("etcdctl");
+        mirror.args(command.split(' ').skip(1)).env("ETCDCTL_API", "3").stdout(Stdio::null());
+        let _mirror = Process(mirror.spawn().unwrap());
+        eventually("a key is copied", || value(to, "config/a") == format!("{from}\n"));
+        put("config/b", from);
+        eventually("a new key is copied", || value(to, "config/b") == format!("{from}\n"));
+        assert!(etcdctl_at(from, &["del", "config/b"]).output().unwrap().status.success());
+        eventually("a deletion is copied", || value(to, "config/b").is_empty());
+    }
+}
+
+/// A line of a page, run by a shell in the directory of a cluster, without any `IOS_` variable.
+fn shell(cluster: &Cluster, line: &str) -> Command {
+    let mut shell = Command::new("sh");
+    clean(&mut shell);
+    let path = format!("{}:{}", Path::new(IOS).parent().unwrap().display(), search_path().display());
+    shell.env("PATH", path).current_dir(cluster.root.path()).args(["-c", &format!("exec {line}")]);
+    shell
+}
+
+#[test]
+fn the_import_on_the_page_about_kubernetes_is_real() {
+    let to = cluster();
+    let etcd = Etcd::start_with_tls(own_address(), to.root.path());
+    etcd.ask(&["put", "/registry/a", "1"]);
+    let line = include_str!("../../docs/kubernetes.md").lines().find(|line| line.starts_with("ios import")).unwrap();
+    let line = line.replace("https://127.0.0.1:2379", &etcd.url).replace("/etc/ios/ios.toml", "../ios.toml");
+    let line = line.replace("etcd/ca.crt", "../ca").replace("apiserver-etcd-client.crt", "../cert");
+    let line = line.replace("apiserver-etcd-client.key", "../key");
+    let mut import = Import::run(shell(&to, &line).current_dir(to.data(0)));
+    import.expect("1 keys are copied");
+    assert_eq!((import.end().code, &*to.ios(&["ls"])), (Some(0), "/registry/a, 1\n"));
+}
+
+#[test]
+fn after_the_way_back_etcd_has_all_keys_and_leases_at_higher_revisions() {
+    let (ios, address) = (cluster(), own_address());
+    let etcd = Etcd::start(address, ios.root.path());
+    for key in ["a-deleted", "changed", "same", "z-deleted"] {
+        etcd.ask(&["put", key, "1"]);
+    }
+    let mut import = Import::start(&ios, &etcd.url, &[]);
+    import.expect("4 keys are copied");
+    assert_eq!(import.end().code, Some(0));
+    let lease = ios.ios(&["lease", "grant", "600s"]).trim().to_owned();
+    ios.ios(&["put", "leased", "1", "--lease", &lease]);
+    ios.ios(&["txn", "delete a-deleted; put changed 2; delete z-deleted"]);
+    let last = revision(&ios);
+    let refused = ios.command(&["export", "--etcd", &etcd.url]).output().unwrap();
+    assert!(refused.status.code() == Some(4) && String::from_utf8_lossy(&refused.stderr).contains("add --replace"));
+
+    let steps = PAGE.split_once("## The way back").unwrap().1.split("```sh\n").skip(1).take(2);
+    let steps: Vec<&str> = steps.flat_map(|block| block.split_once("   ```").unwrap().0.lines()).collect();
+    let [export, save, move_away, restore] = steps[..] else { panic!("other commands: {steps:?}") };
+    let run = |line: &str| {
+        let line = line.replace("10.0.0.7", &address.to_string()).replace("/var/lib/etcd", "etcd");
+        let output = shell(&ios, &line).output().unwrap();
+        assert_success(&output);
+        String::from_utf8(output.stdout).unwrap()
+    };
+    tool("etcdutl");
+    let exported = run(export);
+    let number = exported.split_whitespace().rev().nth(1).unwrap();
+    run(save);
+    drop(etcd);
+    run(move_away);
+    run(&restore.replace(" N ", &format!(" {number} ")));
+
+    let etcd = Etcd::start(address, ios.root.path());
+    assert_eq!(etcd.ask(&["get", "", "--prefix"]), "changed\n2\nleased\n1\nsame\n1\n");
+    assert!(etcd.ask(&["lease", "timetolive", &lease, "--keys"]).contains("[leased]"));
+    let written: serde_json::Value = serde_json::from_str(&etcd.ask(&["put", "new", "1", "-w", "json"])).unwrap();
+    assert!(written["header"]["revision"].as_u64().unwrap() > last);
+    let resumed = etcd.ask(&["watch", "new", "--rev", &(last + 1).to_string()]);
+    assert!(resumed.contains("compacted"), "{resumed}");
+
+    // Another way back must not add the whole revision again. After a restore, that would soon exceed 2^53.
+    let again: serde_json::Value = serde_json::from_str(&run(&format!("{export} -o json"))).unwrap();
+    assert!(again["bump_revision"].as_u64().unwrap() < last / 100, "{again}");
+}

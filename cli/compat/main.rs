@@ -1,0 +1,25 @@
+//! The tests that need other programs, or root. A test whose tool is missing fails.
+//!
+//! ```text
+//! cli/compat/install
+//! cargo test --workspace --test compat
+//! ```
+
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests about processes, in real time")]
+
+#[allow(dead_code, reason = "the tests in cli/tests/program use the rest")]
+#[path = "../tests/fixture/mod.rs"]
+mod fixture;
+
+mod differential;
+mod etcd_clients;
+mod etcd_import;
+mod etcd_python;
+mod etcdctl;
+mod http_clients;
+mod mounts;
+mod ownership;
+mod prometheus;
+mod system_calls;
+mod tls;
+mod tools;

@@ -1,0 +1,186 @@
+//! Members on file systems that are full, read-only, covered or unmounted. These tests need root.
+
+use crate::{
+    fixture::{
+        Cluster, IOS, Process, advice::AdvisedCluster, assert_success, clean, connect, doctor::doctor, eventually,
+        own_address,
+    },
+    tools::{require_root, tool},
+};
+use rustix::process::Signal;
+use std::{
+    fs::{self, File},
+    io::Write,
+    os::unix::fs::symlink,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+/// Dropping it unmounts.
+struct Mount(PathBuf);
+
+impl Mount {
+    fn new(arguments: &[&str], path: &Path) -> Self {
+        require_root();
+        assert_success(&tool("mount").args(arguments).arg(path).output().unwrap());
+        Self(path.to_owned())
+    }
+}
+
+impl Drop for Mount {
+    fn drop(&mut self) {
+        // Lazily, because a member may still use it.
+        let status = tool("umount").arg("-l").arg(&self.0).status();
+        assert!(status.is_ok_and(|status| status.success()), "{} stays mounted", self.0.display());
+    }
+}
+
+/// A small file system in memory. Dropping it unmounts it.
+struct SmallDisk(Mount);
+
+impl SmallDisk {
+    fn mount(path: &Path, bytes: u64) -> Self {
+        fs::create_dir(path).unwrap();
+        Self(Mount::new(&["-t", "tmpfs", "-o", &format!("size={bytes},mode=0700"), "ios-test"], path))
+    }
+
+    /// Moves the data of a stopped member to this disk, leaves a symbolic link, and returns the new path.
+    fn take_data(&self, cluster: &Cluster, id: u8) -> PathBuf {
+        let (old, new) = (cluster.data(id), self.0.0.join("data"));
+        assert_success(&Command::new("cp").arg("-a").arg(&old).arg(&new).output().unwrap());
+        fs::remove_dir_all(&old).unwrap();
+        symlink(&new, &old).unwrap();
+        new
+    }
+
+    /// Fills the disk to the last byte with one file, and returns its path.
+    fn fill(&self) -> PathBuf {
+        let filler = self.0.0.join("filler");
+        let mut file = File::create(&filler).unwrap();
+        for size in [1 << 20, 4096, 1] {
+            while file.write_all(&vec![b'x'; size]).is_ok() {}
+        }
+        filler
+    }
+
+    fn remount(&self, how: &str) {
+        let output = tool("mount").args(["-o", &format!("remount,{how}")]).arg(&self.0.0).output().unwrap();
+        assert_success(&output);
+    }
+}
+
+#[test]
+fn the_advice_about_a_full_disk_ends_with_a_healthy_cluster() {
+    // Declared first, so that it is dropped after the member that uses it.
+    let folder = tempfile::tempdir().unwrap();
+    let disk = SmallDisk::mount(&folder.path().join("disk"), 9 << 20);
+    let mut advised = AdvisedCluster::new();
+    advised.cluster.kill(0);
+    disk.take_data(&advised.cluster, 0);
+    advised.cluster.start_member(0);
+    advised.recover("a member is on a disk of its own");
+    let filler = disk.fill();
+    advised.cluster.kill(0);
+    let finding = advised.finding(0, "it does not answer (connection refused)");
+    advised.follow(&finding);
+    let finding = advised.finding(0, "its disk is full");
+    assert!(finding.contains("delete other files on the disk"), "{finding}");
+    fs::remove_file(filler).unwrap();
+    advised.recover("there is room again");
+}
+
+#[test]
+fn a_member_starts_on_a_full_or_read_only_disk_and_goes_on_when_it_may_write() {
+    let mut cluster = Cluster::prepare(1, "[journal]\nsegment_bytes = 2097152\nsegment_records = 1024\n");
+    let disk = SmallDisk::mount(&cluster.root.path().join("disk"), 9 << 20);
+    let data = disk.take_data(&cluster, 0);
+    cluster.start_member(0);
+    cluster.ios(&["put", "a", "1"]);
+    cluster.signal(0, Signal::TERM);
+    cluster.wait(0);
+
+    let filler = disk.fill();
+    cluster.start_member(0);
+    eventually("it says so", || cluster.log(0).contains("its disk is full"));
+    assert_eq!(cluster.ios(&["get", "a", "--read", "stale"]), "1\n");
+    let found = doctor(&cluster);
+    assert!(found.contains("its disk is full") && found.contains("the member continues by itself"), "{found}");
+    fs::remove_file(filler).unwrap();
+    cluster.ios(&["put", "a", "2"]);
+    cluster.signal(0, Signal::TERM);
+    cluster.wait(0);
+
+    disk.remount("ro");
+    for command in ["fsck", "inspect"] {
+        let mut ios = Command::new(IOS);
+        clean(&mut ios);
+        assert_success(&ios.arg(command).arg(&data).output().unwrap());
+    }
+    cluster.start_member(0);
+    eventually("it says so", || cluster.log(0).contains("its file system is read-only"));
+    assert_eq!(cluster.ios(&["get", "a", "--read", "stale"]), "2\n");
+    disk.remount("rw");
+    cluster.ios(&["put", "a", "3"]);
+    drop(cluster);
+}
+
+/// Starts the only member with its data in the directory `n0` of `through`.
+fn start_through(cluster: &mut Cluster, through: &Path) {
+    symlink(through.join("n0"), cluster.data(0)).unwrap();
+    cluster.start_member(0);
+    cluster.ios(&["put", "a", "1"]);
+}
+
+/// A member that does not run, and the directory `above` to which its data has moved.
+fn with_data_below() -> (Cluster, PathBuf) {
+    let cluster = Cluster::prepare(1, "");
+    let above = cluster.root.path().join("above");
+    fs::create_dir(&above).unwrap();
+    fs::rename(cluster.data(0), above.join("n0")).unwrap();
+    (cluster, above)
+}
+
+#[test]
+fn data_directory_under_a_mount_is_gone() {
+    for (covered, cause) in [(".", "nothing is at"), ("n0", "another directory is at")] {
+        let (mut cluster, above) = with_data_below();
+        start_through(&mut cluster, &above);
+        let mount = Mount::new(&["-t", "tmpfs", "ios-test"], &above.join(covered).components().collect::<PathBuf>());
+        eventually(cause, || cluster.log(0).contains(cause));
+        drop(mount);
+        cluster.ios(&["put", "a", "2"]);
+    }
+}
+
+#[test]
+fn data_directory_in_a_bind_mount_is_gone_after_the_unmount() {
+    let (mut cluster, above) = with_data_below();
+    let bound = cluster.root.path().join("bound");
+    fs::create_dir(&bound).unwrap();
+    let mount = Mount::new(&["--bind", above.to_str().unwrap()], &bound);
+    start_through(&mut cluster, &bound);
+    assert!(!doctor(&cluster).contains("is gone"));
+    drop(mount);
+    eventually("the member notices", || cluster.log(0).contains("nothing is at"));
+}
+
+#[test]
+fn member_starts_as_soon_as_its_host_name_resolves() {
+    require_root();
+    let cluster = Cluster::prepare_as(1, |addresses| {
+        format!("[[member]]\nid = 0\npeer = \"late.invalid:7100\"\nclient = \"{}:7200\"\n", addresses[0])
+    });
+    let hosts = cluster.root.path().join("hosts");
+    fs::write(&hosts, "127.0.0.1 localhost\n").unwrap();
+    // The member gets another `/etc/hosts`, in a mount namespace of its own.
+    let (mut unshare, serve) = (tool("unshare"), cluster.command(&["serve"]));
+    clean(&mut unshare);
+    unshare.args(["--mount", "sh", "-c", "mount --bind \"$0\" /etc/hosts && exec \"$@\""]).arg(&hosts);
+    unshare.arg(serve.get_program()).args(serve.get_args()).arg("--data").arg(cluster.data(0));
+    let mut member = Process::start(unshare.stderr(File::create(cluster.root.path().join("n0.log")).unwrap()));
+    eventually("the member waits", || cluster.log(0).contains("cannot be resolved yet"));
+    // Written in place, because the bind mount shows this very file.
+    fs::write(&hosts, format!("127.0.0.1 localhost\n{} late.invalid\n", own_address())).unwrap();
+    drop(connect(cluster.client_address(0)));
+    assert_eq!(member.stop(Signal::TERM).0, Some(0));
+}

@@ -1,0 +1,75 @@
+//! Root leaves no files in the data directory of another user.
+
+use crate::{
+    fixture::{
+        Cluster, clean, code_and_text, eventually,
+        pages::commands,
+        shell,
+        users::{as_service, unprivileged},
+    },
+    tools::{require_root, tool},
+};
+use rustix::process::Signal;
+use std::{os::unix::fs::chown, process::Command};
+
+fn files_of_root(cluster: &Cluster) -> String {
+    code_and_text(Command::new("find").arg(cluster.root.path()).args(["-user", "0", "-not", "-name", "*.backup"])).1
+}
+
+#[test]
+fn root_leaves_no_files_in_the_directory_of_a_service() {
+    require_root();
+    tool("setpriv");
+    let (cluster, program) = unprivileged(2);
+    let as_root = |line: &str| {
+        let mut command = Command::new(&program);
+        clean(&mut command);
+        code_and_text(command.args(line.split(' ')).args(["--config", "ios.toml"]).current_dir(cluster.root.path()))
+    };
+    let start = |id: u8| {
+        let (code, text) = as_root(&format!("serve --id {id} --data {}", cluster.data(id).display()));
+        assert!(code == 2 && text.contains("belongs to user 61234") && text.contains("systemctl restart"), "{text}");
+        let command = text.lines().find(|line| line.contains("setpriv")).unwrap();
+        shell(&format!("cd {} && {command}", cluster.root.path().display()))
+    };
+    let members = [start(0), start(1)];
+    cluster.ios(&["health", "--wait"]);
+    assert_eq!(as_root("serve --id 0 --init --data new").0, 2);
+    let (code, text) = as_root("dev --base-port 19310 --data .");
+    assert!(code == 2 && text.contains("belongs to user 61234"), "{text}");
+    let (code, text) = as_root("serve --id 0 --data .");
+    assert!(code == 2 && text.contains("does not belong to a member") && !text.contains("chown"), "{text}");
+    assert_eq!(as_root("backup a.backup").0, 0);
+
+    // The command that the doctor prints works for root.
+    let report = iosdb_client::ask_report(cluster.client_address(1), iosdb_core::time::Span::secs(15)).unwrap();
+    let pid = report.launches[&report.status.node].stop.strip_prefix("kill ").unwrap().parse().unwrap();
+    rustix::process::kill_process(rustix::process::Pid::from_raw(pid).unwrap(), Signal::KILL).unwrap();
+    let mut restarted = None;
+    eventually("the doctor has a command", || {
+        let (_, text) = as_root("doctor --timeout 300ms");
+        restarted =
+            commands(&text).into_iter().find(|it| it.starts_with("setpriv") && it.contains("--id 1")).map(shell);
+        restarted.is_some()
+    });
+    cluster.ios(&["health", "--wait"]);
+    drop((members, restarted));
+
+    for line in ["init --id 0 --data new", "restore a.backup --id 0 --data restored", "recover seal n0"] {
+        let (code, text) = as_root(line);
+        assert!(code == 0 && text.contains("belong to user 61234"), "{line}: {text}");
+    }
+    assert_eq!(files_of_root(&cluster), "");
+}
+
+#[test]
+fn file_of_root_is_named_with_the_command_that_repairs_it() {
+    require_root();
+    let (cluster, program) = unprivileged(1);
+    let serve = ["serve", "--config", "ios.toml", "--data", "n0"];
+    chown(cluster.data(0).join("identity"), Some(0), Some(0)).unwrap();
+    let (_, text) = code_and_text(&mut as_service(&program, &serve));
+    assert!(text.contains("identity belongs to user root") && text.contains("runs as user 61234"), "{text}");
+    assert!(shell(text.lines().last().unwrap()).wait_for_success(), "{text}");
+    assert_eq!(files_of_root(&cluster), "");
+}

@@ -1,0 +1,89 @@
+//! The metrics of a real member and the alert rules, as Prometheus reads them.
+
+use crate::{
+    fixture::{Cluster, assert_success, http::get, pages::alert_of},
+    tools::tool,
+};
+use serde_json::json;
+use std::fs::{self, File};
+
+const RULES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/alerts.yml");
+
+/// The samples of a page of metrics as series of the member `instance` that stay constant.
+fn constant_series(instance: u8, page: &str) -> Vec<(String, String)> {
+    let samples = page.lines().filter(|line| line.starts_with("ios_") && !line.contains("_bucket"));
+    samples.map(|line| line.rsplit_once(' ').unwrap()).map(|(name, value)| series(instance, name, value)).collect()
+}
+
+fn series(instance: u8, name: &str, values: &str) -> (String, String) {
+    let (name, labels) = name.split_once('{').unwrap_or((name, "}"));
+    let values = if values.contains('x') { values.to_owned() } else { format!("{values}+0x70") };
+    (format!("{name}{{job=\"ios\",instance=\"n{instance}\",{labels}"), values)
+}
+
+/// Checks whether an alert fires after these series, which have one value a minute, went on for over an hour.
+fn assert_alert(alert: &str, series: &[(String, String)], fires: bool) {
+    let input: Vec<_> = series.iter().map(|(series, values)| json!({"series": series, "values": values})).collect();
+    let expression = format!("group(ALERTS{{alertname=\"{alert}\",alertstate=\"firing\"}})");
+    let samples = if fires { json!([{"labels": "{}", "value": 1}]) } else { json!([]) };
+    let test = json!({"expr": expression, "eval_time": "65m", "exp_samples": samples});
+    let tests = json!([{"interval": "1m", "input_series": input, "promql_expr_test": [test]}]);
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, json!({"rule_files": [RULES], "tests": tests}).to_string()).unwrap();
+    assert_success(&tool("promtool").args(["test", "rules"]).arg(file.path()).output().unwrap());
+}
+
+#[test]
+fn alerts_compare_the_members() {
+    for (alert, own, normal, odd) in [
+        ("IosOtherCluster", "ios_cluster_info{cluster_id=\"a\"}", "1", ("ios_cluster_info{cluster_id=\"b\"}", "1")),
+        ("IosVersionsDiffer", "ios_build_info{version=\"1\"}", "1", ("ios_build_info{version=\"2\"}", "1")),
+        ("IosAddressesDiffer", "ios_addresses_checksum", "7", ("ios_addresses_checksum", "8")),
+        ("IosStateDiffers", "ios_state_mismatches_total", "0", ("ios_state_mismatches_total", "0+0x60 1+0x10")),
+        ("IosStaleView", "ios_view", "7", ("ios_view", "6")),
+        ("IosBehind", "ios_applied_index", "9000", ("ios_applied_index", "1")),
+        ("IosClockOff", "ios_time_seconds", "0+60x70", ("ios_time_seconds", "2+60x70")),
+        ("IosMemberDown", "up", "1", ("up", "0")),
+    ] {
+        let with = |(name, values)| {
+            let rest = [("ios_has_leader", "1"), ("ios_members", "2"), ("ios_commit_index", "9000")];
+            let rest = rest.into_iter().map(|(name, value)| series(1, name, value));
+            rest.chain([series(0, own, normal), series(1, name, values)]).collect::<Vec<_>>()
+        };
+        assert_alert(alert, &with((own, normal)), false);
+        assert_alert(alert, &with(odd), true);
+    }
+    for (id, fires) in [("0", true), ("1", false)] {
+        assert_alert("IosOtherMember", &[series(0, "ios_member_id", "0"), series(1, "ios_member_id", id)], fires);
+    }
+}
+
+fn metrics_of_a_member() -> String {
+    let cluster = Cluster::start(1, "");
+    cluster.leader();
+    get(cluster.http_address(0), "/metrics").1
+}
+
+/// `cli/tests/program/conditions` shows that each condition sets its metric.
+#[test]
+fn each_alert_fires_with_its_condition_only() {
+    let page = metrics_of_a_member();
+    for condition in iosdb_server::conditions::ALL {
+        let metric = format!("ios_condition{{name=\"{}\"}} ", condition.name);
+        let sample = page.lines().find(|line| line.starts_with(&metric)).expect(&metric);
+        for value in [0, 1] {
+            let page = page.replace(sample, &format!("{metric}{value}"));
+            assert_alert(&alert_of(condition.name), &constant_series(0, &page), value == 1);
+        }
+    }
+}
+
+#[test]
+fn promtool_accepts_metrics_and_rules() {
+    let page = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&page, metrics_of_a_member()).unwrap();
+    let output = tool("promtool").args(["check", "metrics"]).stdin(File::open(&page).unwrap()).output().unwrap();
+    assert_success(&output);
+    assert!(output.stderr.is_empty(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert_success(&tool("promtool").args(["check", "rules", RULES]).output().unwrap());
+}

@@ -1,0 +1,126 @@
+//! Members whose system calls fail, are slow or lie, by `strace` and `faketime`.
+
+use crate::{
+    fixture::{
+        Cluster, Process, clean,
+        doctor::{SLOW_ELECTIONS, ask, findings, phase_at_fault},
+        eventually,
+        http::get,
+    },
+    tools::{faketime, tool},
+};
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+use std::{
+    fs::{self, File},
+    net::TcpStream,
+    process::{Child, Stdio},
+};
+
+/// `strace` makes all writes fail as on a read-only file system.
+#[test]
+fn a_member_waits_while_its_file_system_is_read_only_and_the_others_go_on() {
+    let cluster = Cluster::start(3, "");
+    let leader = cluster.leader();
+    let pid = cluster.pid(leader).as_raw_nonzero().to_string();
+    let mut strace = tool("strace");
+    strace.args(["-f", "-p", &pid, "-e", "trace=pwrite64", "-e", "inject=pwrite64:error=EROFS"]);
+    let mut strace = strace.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+    let is_traced = |task: fs::DirEntry| {
+        let status = fs::read_to_string(task.path().join("status")).unwrap_or_default();
+        !status.contains("TracerPid:\t0\n")
+    };
+    let tasks = || fs::read_dir(format!("/proc/{pid}/task")).unwrap().map_while(Result::ok);
+    eventually("strace has all threads", || tasks().all(is_traced));
+    assert_eq!(cluster.ios(&["put", "still", "here"]), "OK\n");
+    eventually("it says so", || cluster.log(leader).contains("its file system is read-only"));
+    // On SIGTERM `strace` detaches, and writes succeed again.
+    kill_process(Pid::from_child(&strace), Signal::TERM).unwrap();
+    strace.wait().unwrap();
+    let health = || cluster.command(&["health", "--timeout", "1s"]).output().unwrap();
+    eventually("it is healthy again", || health().status.success());
+    assert_eq!(cluster.ios(&["get", "still"]), "here\n");
+}
+
+/// `strace` slows down all reads of one file, as if the state were large.
+#[test]
+fn a_member_that_reads_its_state_is_alive_and_not_ready_and_takes_no_clients() {
+    let cluster = Cluster::prepare(1, "");
+    let (client, http) = (cluster.client_address(0), cluster.http_address(0));
+    // If `strace` is killed, the member runs on. It then stops at the end of its input.
+    let serve = cluster.command(&["serve", "--until-eof"]);
+    let mut slow = tool("strace");
+    clean(&mut slow);
+    slow.args(["-f", "-o", "/dev/null", "-e", "trace=pread64", "-e", "inject=pread64:delay_enter=500000", "-P"]);
+    slow.arg(cluster.data(0).join("identity")).arg(serve.get_program()).args(serve.get_args());
+    slow.arg("--data")
+        .arg(cluster.data(0))
+        .stdin(Stdio::piped())
+        .stderr(File::create(cluster.root.path().join("n0.log")).unwrap());
+    let member = slow.spawn().unwrap();
+    let mut member = Process(member);
+    assert_eq!(get(http, "/livez"), (200, "ok\n".to_owned()));
+    let (code, text) = get(http, "/readyz");
+    assert!(code == 503 && text.contains("opening"), "{code} {text}");
+    assert!(TcpStream::connect(client).is_err(), "the client port is closed until the member can answer");
+    eventually("it is ready", || get(http, "/readyz").0 == 200);
+    assert!(TcpStream::connect(client).is_ok());
+    drop(member.0.stdin.take());
+    assert_eq!(member.end().0, Some(0));
+}
+
+/// Makes the syncs of a running member slow, by `strace`.
+struct SlowDisk(Child);
+
+impl SlowDisk {
+    fn under(pid: Pid) -> Self {
+        let delay = "inject=fdatasync:delay_enter=600000";
+        let pid = pid.as_raw_nonzero().to_string();
+        let mut command = tool("strace");
+        command.args(["-f", "-p", &pid, "-e", "trace=fdatasync", "-e", delay, "-o", "/dev/null"]);
+        Self(command.stderr(Stdio::null()).spawn().unwrap())
+    }
+}
+
+impl Drop for SlowDisk {
+    fn drop(&mut self) {
+        // On this signal `strace` detaches and lets the member run on.
+        let _ = kill_process(Pid::from_child(&self.0), Signal::TERM);
+        let _ = self.0.wait();
+    }
+}
+
+#[test]
+fn a_slow_disk_is_named_by_the_log_and_by_the_doctor() {
+    // 500 ms, because the disk of the machine itself may be slow for a moment.
+    let cluster = Cluster::start(1, &format!("{SLOW_ELECTIONS}[node]\nslow_request = \"500ms\"\n"));
+    cluster.leader();
+    cluster.ios(&["put", "a", "0"]);
+    assert_eq!(phase_at_fault(&cluster, 0), None);
+    let disk = SlowDisk::under(cluster.pid(0));
+    eventually("a slow request is blamed on the disk", || {
+        cluster.ios(&["put", "a", "1"]);
+        phase_at_fault(&cluster, 0).as_deref() == Some("sync")
+    });
+    let slow = |one: &Value| one["what"].as_str().unwrap().contains("its disk is slow: one sync of a hundred takes");
+    eventually("the doctor finds the disk slow", || {
+        let (found, code) = ask(&cluster, &["doctor"]);
+        code == 8 && found.iter().any(slow)
+    });
+    drop(disk);
+}
+
+#[test]
+fn doctor_finds_a_wrong_clock() {
+    let mut cluster = Cluster::prepare(3, SLOW_ELECTIONS);
+    cluster.start_member_after(1, &format!("export LD_PRELOAD={} FAKETIME=+3600s", faketime().display()));
+    [0, 2].into_iter().for_each(|id| cluster.start_member(id));
+    eventually("everybody follows", || {
+        (0..3).all(|id| cluster.status(id).is_some_and(|status| status.leader.is_some()))
+    });
+    let found = findings(&cluster);
+    assert!(matches!(&found[..], [(Some(1), what)] if what.contains("its clock is")), "{found:?}");
+    // `faketime` leaves shared memory behind if it is killed.
+    cluster.signal(1, Signal::TERM);
+    cluster.wait(1);
+}

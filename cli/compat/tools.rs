@@ -1,0 +1,45 @@
+//! Finds the programs that `cli/compat/install` installs, and fails with that command if one is missing.
+
+use std::{
+    env,
+    ffi::OsString,
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+pub const INSTALL: &str = "To install the tools of these tests: cli/compat/install";
+/// Has the tools that are no packages of the system.
+const TARGET: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target");
+
+/// The value of `PATH` for tools.
+pub fn search_path() -> OsString {
+    let own = ["etcd-3.5", "etcd-python/bin"].map(|directory| Path::new(TARGET).join(directory));
+    env::join_paths(own.into_iter().chain(env::split_paths(&env::var_os("PATH").unwrap_or_default()))).unwrap()
+}
+
+/// A command for this program. Panics if it is missing.
+pub fn tool(name: &str) -> Command {
+    let found = env::split_paths(&search_path()).map(|directory| directory.join(name)).find(|path| path.is_file());
+    let mut command = Command::new(found.unwrap_or_else(|| panic!("{name} is missing. {INSTALL}")));
+    command.env("NODE_PATH", Path::new(TARGET).join("etcd3/node_modules"));
+    command
+}
+
+/// Runs a command that fails if a library is missing, and returns its output.
+pub fn require(probe: &mut Command) -> String {
+    let output = probe.output().unwrap();
+    assert!(output.status.success(), "{probe:?} fails. {INSTALL}\n{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap()
+}
+
+pub fn require_root() {
+    assert!(rustix::process::geteuid().is_root(), "this test needs root. Run it in a container, or with sudo");
+}
+
+/// The library that gives a process a wrong clock.
+pub fn faketime() -> PathBuf {
+    let directories = fs::read_dir("/usr/lib").unwrap().map(|entry| entry.unwrap().path());
+    let found = directories.map(|directory| directory.join("faketime/libfaketimeMT.so.1")).find(|path| path.is_file());
+    found.unwrap_or_else(|| panic!("faketime is missing. {INSTALL}"))
+}
