@@ -111,8 +111,8 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, Failure> {
     if let Some(disk) = NewDisk::of(global, serve, &file, id, &data) {
         thread("new disk", move || disk.get_vote())?;
     }
-    let ended = server.join().map_err(|_| Failure::new(Exit::Invariant, "the member panicked"))?;
-    exit_of(ended.end, &file, &command)
+    let end = server.join().map_err(|_| Failure::new(Exit::Invariant, "the member panicked"))?;
+    exit_of(end, &file, &command)
 }
 
 /// The exit code of a member that has ended, or its error with the command that helps.

@@ -37,13 +37,9 @@ impl Histogram {
         self.sum += u128::from(took.0);
     }
 
-    /// Each bound, with the number of times that do not exceed it.
+    /// Each upper bound, with the count of its bucket. The counts are not cumulative.
     pub fn buckets(&self) -> impl Iterator<Item = (Span, u64)> {
-        let up_to = self.counts.iter().scan(0, |sum, count| {
-            *sum += count;
-            Some(*sum)
-        });
-        BOUNDS.into_iter().zip(up_to)
+        BOUNDS.into_iter().zip(self.counts)
     }
 
     pub fn count(&self) -> u64 {
@@ -71,12 +67,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_length_of_time_counts_in_every_bucket_that_it_fits_into() {
+    fn duration_counts_in_the_first_bucket_that_fits() {
         let mut histogram = Histogram::default();
         let lengths = [Span::ZERO, Span::micros(100), Span::nanos(100_001), Span::secs(9)];
         lengths.into_iter().for_each(|took| histogram.record(took));
         let counts: alloc::vec::Vec<u64> = histogram.buckets().map(|(_, count)| count).collect();
-        assert_eq!((counts[0], counts[1], counts[14]), (2, 3, 3));
+        assert_eq!((counts[0], counts[1], counts[14]), (2, 1, 0));
         assert_eq!((histogram.count(), histogram.sum_ns()), (4, 9_000_200_001));
         assert!(BOUNDS.is_sorted());
     }

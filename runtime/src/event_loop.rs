@@ -12,13 +12,13 @@
 //! many that the disk would have to wait.
 
 use crate::{
+    MemberStatus,
     conditions::{self, Monitor},
     disk::Disk,
     etcd::EtcdPort,
     host_info::HostInfo,
-    http::PageData,
     links::{Source, clients::Clients, peers::Peers},
-    notes::{Counters, NoteLog, log_shortened_heartbeat},
+    notes::{NoteLog, log_shortened_heartbeat},
     slow::SlowLog,
 };
 use iosdb_core::{
@@ -83,8 +83,7 @@ pub(crate) struct EventLoop<S> {
     etcd: Option<EtcdPort>,
     pub(crate) disk: Disk,
     pub(crate) stop: Arc<AtomicBool>,
-    pub(crate) counters: Counters,
-    note_log: NoteLog,
+    pub(crate) note_log: NoteLog,
     slow: SlowLog,
     host_info: HostInfo,
     monitor: Monitor,
@@ -108,6 +107,7 @@ pub(crate) struct Resources {
     pub(crate) timer: Timer,
     pub(crate) disk: Disk,
     pub(crate) stop: Arc<AtomicBool>,
+    pub(crate) note_log: NoteLog,
     pub(crate) slow: SlowLog,
     pub(crate) host_info: HostInfo,
 }
@@ -146,8 +146,7 @@ impl<S: Service> EventLoop<S> {
             blocked: false,
         };
         let Interfaces { peers, clients, etcd } = interfaces;
-        let Resources { clock, poll, timer, disk, stop, slow, host_info } = resources;
-        let counters = Counters::default();
+        let Resources { clock, poll, timer, disk, stop, note_log, slow, host_info } = resources;
         Self {
             node,
             clock,
@@ -158,8 +157,7 @@ impl<S: Service> EventLoop<S> {
             etcd,
             disk,
             stop,
-            counters,
-            note_log: NoteLog::default(),
+            note_log,
             slow,
             host_info,
             monitor: Monitor::new(),
@@ -272,19 +270,12 @@ impl<S: Service> EventLoop<S> {
             if !etcd.has_requests() {
                 return;
             }
-            let page_data = PageData {
+            let status = MemberStatus {
                 report: self.report(now),
-                counters: &self.counters,
-                latencies: self.node.latencies(),
-                started_unix_ns: self.host_info.started_unix_ns,
-                unplanned_elections: self.host_info.elections.total,
+                latencies: self.node.latencies().clone(),
                 refusals: self.refusals(),
-                clients_held: self.clients.memory().used,
-                dropped: self.peers.dropped(),
-                sync_times: self.disk.times(),
-                disk_outstanding: self.disk.outstanding(),
             };
-            self.etcd.iter_mut().for_each(|etcd| etcd.answer(now, &page_data, &mut self.state.inputs));
+            self.etcd.iter_mut().for_each(|etcd| etcd.answer(now, &status, &mut self.state.inputs));
         }
     }
 
@@ -412,8 +403,7 @@ impl<S: Service> EventLoop<S> {
                 Output::Close { connection, .. } => self.clients.hang_up(connection),
                 Output::Disk { op, action } => operations.push((op, action)),
                 Output::Note(note) => {
-                    self.counters.take(&note);
-                    self.note_log.log(now, &note, self.node.votes());
+                    self.note_log.record(now, &note, self.node.votes());
                     has_other_members |= matches!(note, Note::Entered { .. } | Note::Installed { .. });
                     match note {
                         Note::Slow { .. } => self.slow.log_requests(*begun, now, &note),

@@ -3,14 +3,18 @@
 //! A separate thread looks at disk space and memory every few seconds, because `statvfs` blocks while a network file
 //! system hangs, and the event loop must not. A value that cannot be determined is zero.
 
-use crate::disk::SyncTimes;
+use crate::{
+    disk::SyncTimes,
+    metrics::{Counter, Registry, seconds},
+};
 use iosdb_core::{
     ids::NodeId,
     interface::{Note, Output},
     message::{Filled, Host, PeerMessage, Storage},
-    time::{Span, Time},
+    time::Time,
 };
 use iosdb_net::clock::{process_processor_time, unix_ns};
+use prometheus_client::metrics::{counter::ConstCounter, gauge::ConstGauge};
 use rustix::process::{Resource, getrlimit};
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -81,8 +85,6 @@ pub(crate) struct HostInfo {
     pub(crate) files_wanted: u64,
     /// When the node was started.
     pub(crate) started: Time,
-    /// The same as wall-clock time, in nanoseconds since 1970.
-    pub(crate) started_unix_ns: u64,
     pub(crate) elections: Elections,
     /// Set if it listens for peers on a loopback address although they are on other machines.
     pub(crate) loopback: Arc<OnceLock<SocketAddr>>,
@@ -90,16 +92,20 @@ pub(crate) struct HostInfo {
 
 /// Counts the elections that this member takes part in because it misses its leader. They begin with a pre-vote. A
 /// transfer of leadership, an orderly stop and a new configuration raise the view without one, and do not count.
-#[derive(Default)]
 pub(crate) struct Elections {
     misses_leader: bool,
     /// When the last ones were.
     times: VecDeque<Time>,
-    /// All since the start of the process.
-    pub(crate) total: u64,
+    total: Counter,
 }
 
 impl Elections {
+    pub(crate) fn new(registry: &Registry) -> Self {
+        let help = "Elections that began with an election timeout. Leadership transfers and orderly stops do not count";
+        let total = registry.counter("ios_unplanned_elections_total", help);
+        Self { misses_leader: false, times: VecDeque::new(), total }
+    }
+
     /// Follows the outputs of the node.
     #[inline]
     pub(crate) fn observe(&mut self, now: Time, output: &Output) {
@@ -121,7 +127,7 @@ impl Elections {
             self.times.pop_front();
         }
         self.times.push_back(now);
-        self.total += 1;
+        self.total.inc();
     }
 }
 
@@ -141,7 +147,7 @@ impl HostInfo {
             disk,
             memory,
             clients: Filled { used: clients as u64, limit: self.clients_max as u64 },
-            files: Filled { used: self.files_wanted, limit: getrlimit(Resource::Nofile).current.unwrap_or(0) },
+            files: Filled { used: self.files_wanted, limit: open_files_max() },
             storage,
             loopback: self.loopback.get().map(SocketAddr::to_string),
             ..Host::default()
@@ -157,30 +163,36 @@ fn disk(data: &Path) -> Filled {
     Filled { used: used.saturating_mul(system.f_frsize), limit: system.f_blocks.saturating_mul(system.f_frsize) }
 }
 
-/// Resources in use by this process.
-pub(crate) struct Process {
-    pub(crate) processor_time: Span,
-    pub(crate) resident_bytes: u64,
-    pub(crate) virtual_bytes: u64,
-    pub(crate) open_files: u64,
-    pub(crate) open_files_max: u64,
+/// Declares the standard metrics of a process, which are read at each scrape.
+pub(crate) fn declare_process_metrics(registry: &Registry) {
+    let started = unix_ns() as f64 / 1e9;
+    let gauge = |name, help, read: fn() -> u64| registry.sampled(name, help, move || ConstGauge::new(read()));
+    let help = "The Unix time at which the process started";
+    registry.sampled("process_start_time_seconds", help, move || ConstGauge::new(started));
+    let cpu = || ConstCounter::new(seconds(process_processor_time()));
+    registry.sampled("process_cpu_seconds_total", "CPU time that the process has used", cpu);
+    gauge("process_resident_memory_bytes", "Resident memory of the process", || process_bytes("VmRSS:"));
+    gauge("process_virtual_memory_bytes", "Virtual memory of the process", || process_bytes("VmSize:"));
+    gauge("process_open_fds", "Open file descriptors", open_files);
+    gauge("process_max_fds", "The limit of open file descriptors", open_files_max);
 }
 
-/// Reads the resources in use. Since Linux 6.2 the size of `/proc/self/fd` is the number of open files; counting
-/// thousands of entries would delay the event loop.
-pub(crate) fn process() -> Process {
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let bytes = |name| number(&status, name).unwrap_or_default() << 10;
+fn process_bytes(name: &str) -> u64 {
+    number(&fs::read_to_string("/proc/self/status").unwrap_or_default(), name).unwrap_or_default() << 10
+}
+
+/// Since Linux 6.2 the size of `/proc/self/fd` is the number of open files. Counting thousands of entries would delay
+/// the event loop.
+fn open_files() -> u64 {
     let directory = "/proc/self/fd";
-    let size = fs::metadata(directory).map_or(0, |directory| directory.len());
-    let counted = || fs::read_dir(directory).map_or(0, |files| files.count() as u64);
-    Process {
-        processor_time: process_processor_time(),
-        resident_bytes: bytes("VmRSS:"),
-        virtual_bytes: bytes("VmSize:"),
-        open_files: if size > 0 { size } else { counted() },
-        open_files_max: getrlimit(Resource::Nofile).current.unwrap_or(0),
+    match fs::metadata(directory).map_or(0, |directory| directory.len()) {
+        0 => fs::read_dir(directory).map_or(0, |files| files.count() as u64),
+        size => size,
     }
+}
+
+fn open_files_max() -> u64 {
+    getrlimit(Resource::Nofile).current.unwrap_or(0)
 }
 
 /// The memory that this process may use, in bytes: the limit of its control group, or the memory of the machine.
@@ -233,6 +245,7 @@ fn number(text: &str, name: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use iosdb_core::time::Span;
 
     #[test]
     fn reported_facts_are_plausible() {
@@ -243,8 +256,7 @@ mod tests {
             clients_max: 10,
             files_wanted: 20,
             started: Time(5),
-            started_unix_ns: 0,
-            elections: Elections::default(),
+            elections: Elections::new(&Registry::default()),
             loopback: Arc::default(),
         };
         let late = Time::ZERO + Host::UNREST_WITHIN;
@@ -263,9 +275,8 @@ mod tests {
 
     #[test]
     fn the_resources_of_a_process_are_read() {
-        let Process { processor_time, resident_bytes, virtual_bytes, open_files, open_files_max } = process();
-        assert!(processor_time > Span::ZERO && 0 < resident_bytes && resident_bytes < virtual_bytes);
-        assert!(2 < open_files && open_files <= open_files_max, "{open_files} of {open_files_max}");
+        assert!(0 < process_bytes("VmRSS:") && process_bytes("VmRSS:") < process_bytes("VmSize:"));
+        assert!(2 < open_files() && open_files() <= open_files_max());
     }
 
     #[test]

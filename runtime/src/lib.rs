@@ -15,9 +15,12 @@ mod links;
 mod opening;
 pub mod disk;
 pub mod directory;
-pub mod notes;
+mod metrics;
+mod notes;
 mod slow;
 pub mod host_info;
 pub mod conditions;
 
 pub use event_loop::End;
+
+use metrics::MemberStatus;

@@ -1,51 +1,16 @@
 //! Counts and logs the trace events ([`Note`]) of a node, each kind at a level that fits its frequency.
 
+use crate::metrics::{Counter, Registry};
 use iosdb_core::{
     ids::NodeId,
     interface::Note,
     time::{Span, Time},
 };
 use iosdb_net::log_limiter::LogLimiter;
-use std::{collections::BTreeMap, fmt};
+use std::{collections::BTreeMap, sync::atomic::Ordering};
 
 /// Lines of one kind that are logged without rate limit: an election or a start brings a few at once.
 const FREE: u32 = 10;
-
-/// Counters of trace events by kind. Every request causes a few events, so counting must be cheap: an array indexed by
-/// kind.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Counters([u64; NAMES.len()]);
-
-impl Default for Counters {
-    fn default() -> Self {
-        Self([0; NAMES.len()])
-    }
-}
-
-impl Counters {
-    pub fn take(&mut self, note: &Note) {
-        self.0[kind(note) as usize] += 1;
-    }
-
-    /// How often the event called `name` happened.
-    pub fn get(&self, name: &str) -> u64 {
-        self.iter().find(|(counted, _)| *counted == name).map_or(0, |(_, count)| count)
-    }
-
-    /// Names and counts of all events that happened at least once.
-    pub fn iter(&self) -> impl Iterator<Item = (&'static str, u64)> {
-        NAMES.iter().copied().zip(self.0).filter(|(_, count)| *count > 0)
-    }
-}
-
-impl fmt::Display for Counters {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (place, (name, count)) in self.iter().enumerate() {
-            write!(f, "{}{name}={count}", if place == 0 { "" } else { " " })?;
-        }
-        Ok(())
-    }
-}
 
 /// Declares the counted kinds of trace events and their names.
 macro_rules! kinds {
@@ -123,18 +88,42 @@ pub(crate) fn log_shortened_heartbeat(heartbeat: Option<Span>) {
     }
 }
 
-/// Writes trace events to the log: events for operators at `info` or above and rate-limited, those that explain a view
-/// change or a repair at `debug`, and those of every request at `trace`.
-#[derive(Debug, Default)]
+/// Counts trace events and writes them to the log: events for operators at `info` or above and rate-limited, those that
+/// explain a view change or a repair at `debug`, and those of every request at `trace`.
+#[derive(Debug)]
 pub(crate) struct NoteLog {
+    /// Indexed by [`Kind`].
+    counts: [Counter; NAMES.len()],
     /// By kind of event and the member it is about, which bounds their number.
     limits: BTreeMap<(usize, Option<NodeId>), LogLimiter>,
 }
 
 impl NoteLog {
-    /// Logs one event, unless the rate limit of its kind suppresses it. `votes` is false for a disk that has joined a
-    /// running cluster and has no vote yet.
-    pub(crate) fn log(&mut self, now: Time, note: &Note, votes: bool) {
+    pub(crate) fn new(registry: &Registry) -> Self {
+        let counts: [Counter; NAMES.len()] = std::array::from_fn(|_| Counter::default());
+        let help = "Trace events inside the member, for developers. Their names may change";
+        registry.labeled("ios_events_total", help, "event", NAMES.iter().zip(counts.clone()));
+        let declare = |kind: Kind, name, help| _ = registry.declare(name, help, counts[kind as usize].clone());
+        declare(Kind::Promised, "ios_elections_total", "Elections that this member has taken part in");
+        let help = "Comparisons in which the state of another member differed from this member's";
+        declare(Kind::StateDiffers, "ios_state_mismatches_total", help);
+        let help = "Writes refused because of overload: the queue was too long, or they timed out in it";
+        declare(Kind::Shed, "ios_requests_shed_total", help);
+        Self { counts, limits: BTreeMap::new() }
+    }
+
+    /// The counts that are not zero, as `name=count name=count`.
+    pub(crate) fn summary(&self) -> String {
+        let counts = NAMES.iter().zip(&self.counts).filter(|(_, count)| count.get() > 0);
+        counts.map(|(name, count)| format!("{name}={}", count.get())).collect::<Vec<_>>().join(" ")
+    }
+
+    /// Counts an event, and logs it unless the rate limit of its kind suppresses it. `votes` is false for a learner.
+    pub(crate) fn record(&mut self, now: Time, note: &Note, votes: bool) {
+        let kind = kind(note) as usize;
+        // Every request causes several events. There is one writer, so the costly atomic addition is not needed.
+        let count = self.counts[kind].inner();
+        count.store(count.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
         if log_detail(note) {
             return;
         }
@@ -142,7 +131,6 @@ impl NoteLog {
             Note::Verified { peer, .. } | Note::RefusedLink { peer, .. } => Some(*peer),
             _ => None,
         };
-        let kind = kind(note) as usize;
         let limit = self.limits.entry((kind, about)).or_insert_with(|| LogLimiter::after(FREE));
         if let Some(suppressed) = limit.record(now) {
             if suppressed > 0 {
@@ -237,24 +225,23 @@ mod tests {
 
     #[test]
     fn events_for_operators_are_rate_limited_for_each_member() {
-        let mut log = NoteLog::default();
+        let mut log = NoteLog::new(&Registry::default());
         let refused = |peer| Note::RefusedLink { peer: NodeId(peer), why: LinkRefusal::Cluster };
         for ms in 0..5000 {
-            log.log(Time(1) + Span::millis(ms), &refused(1), true);
-            log.log(Time(1) + Span::millis(ms), &Note::Ignored(Ignored::Stranger), true);
+            log.record(Time(1) + Span::millis(ms), &refused(1), true);
+            log.record(Time(1) + Span::millis(ms), &Note::Ignored(Ignored::Stranger), true);
         }
-        log.log(Time(1) + Span::secs(5), &refused(2), true);
+        log.record(Time(1) + Span::secs(5), &refused(2), true);
         let left_out: Vec<u64> = log.limits.values().map(LogLimiter::suppressed).collect();
         assert_eq!(left_out, [1989, 0]);
     }
 
     #[test]
     fn events_are_counted_by_name() {
-        let mut counters = Counters::default();
+        let mut log = NoteLog::new(&Registry::default());
         for note in [Note::Whole, Note::Ignored(Ignored::Stranger), Note::Ignored(Ignored::OldView)] {
-            counters.take(&note);
+            log.record(Time(1), &note, true);
         }
-        assert_eq!(counters.to_string(), "ignored=2 whole=1");
-        assert_eq!((counters.get("ignored"), counters.get("founded")), (2, 0));
+        assert_eq!(log.summary(), "ignored=2 whole=1");
     }
 }

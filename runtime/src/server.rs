@@ -10,7 +10,7 @@ use crate::{
         tls::{BadFile, Certificates, TlsFiles},
     },
     event_loop::{End, EventLoop, Interfaces, Resources},
-    host_info::{Elections, HostInfo, Machine},
+    host_info::{self, Elections, HostInfo, Machine},
     http::HttpConfig,
     links::{
         Source,
@@ -18,7 +18,8 @@ use crate::{
         peers::Peers,
     },
     listen::{self, Bound, UNENCRYPTED},
-    notes::Counters,
+    metrics::Registry,
+    notes::NoteLog,
     opening,
     slow::SlowLog,
 };
@@ -138,16 +139,8 @@ impl std::error::Error for ServerError {}
 
 #[derive(Debug)]
 pub struct Server {
-    thread: JoinHandle<Ended>,
+    thread: JoinHandle<End>,
     stopper: Stopper,
-}
-
-/// The result of a server that has ended.
-#[derive(Debug)]
-pub struct Ended {
-    pub end: End,
-    /// Counts of the node's trace events.
-    pub counters: Counters,
 }
 
 /// A handle that stops a server from any thread.
@@ -183,16 +176,15 @@ impl Server {
                 }
                 Err(error) => {
                     let _ = opened.send(Err(error));
-                    return Ended { end: End::Stopped, counters: Counters::default() };
+                    return End::Stopped;
                 }
             };
             let end = event_loop.run();
-            tracing::info!(counters = %event_loop.counters, dropped = event_loop.peers.dropped(), "stopped");
-            let counters = event_loop.counters.clone();
+            tracing::info!(counters = event_loop.note_log.summary(), dropped = event_loop.peers.dropped(), "stopped");
             // Release the lock only when nothing writes any more.
             drop(event_loop);
             drop(directory);
-            Ended { end, counters }
+            end
         });
         let thread = thread.map_err(system("start a node's thread"))?;
         match result.recv() {
@@ -210,7 +202,7 @@ impl Server {
     }
 
     /// Waits until the server has stopped. An error means that its thread panicked.
-    pub fn join(self) -> std::thread::Result<Ended> {
+    pub fn join(self) -> std::thread::Result<End> {
         self.thread.join()
     }
 }
@@ -234,7 +226,9 @@ fn open<S: Service + Send>(
     let waker = Arc::new(waker);
     let timer = Timer::new(poll.registry(), Source::Timer.token()).map_err(system("make a timer"))?;
     let seed = random().map_err(system("draw a random number"))? as u64;
-    let mut web = speaks_http.then(|| EtcdPort::of(config, http_max, !seed, clock.now()));
+    let metrics = Registry::default();
+    host_info::declare_process_metrics(&metrics);
+    let mut web = speaks_http.then(|| EtcdPort::of(config, http_max, !seed, &metrics, clock.now()));
     if let (Some(http), Some(web)) = (&config.http, &mut web) {
         listen_for_web(web, listen::bind(&http.address, "HTTP")?, None, &poll)?;
     }
@@ -246,8 +240,7 @@ fn open<S: Service + Send>(
         clients_max: limits.connections,
         files_wanted,
         started: clock.now(),
-        started_unix_ns: unix_ns(),
-        elections: Elections::default(),
+        elections: Elections::new(&metrics),
         loopback: Arc::default(),
     };
     let open = || open_node(config, service, seed, &mut clock, &mut directory);
@@ -259,17 +252,19 @@ fn open<S: Service + Send>(
     if forgetful {
         directory.mark_forgetful().map_err(ServerError::Directory)?;
     }
-    let mut peers =
-        Peers::new(config.node, &config.peers, &config.options, ports.peers.open(UNENCRYPTED)?, &waker, clock.now());
-    let mut clients = Clients::new(ports.clients.open(UNENCRYPTED)?, limits);
+    let listener = ports.peers.open(UNENCRYPTED)?;
+    let mut peers = Peers::new(config.node, &config.peers, &config.options, listener, &waker, &metrics, clock.now());
+    let mut clients = Clients::new(ports.clients.open(UNENCRYPTED)?, limits, &metrics);
     register(&poll, peers.listener(), Source::PeerListener)?;
     register(&poll, clients.listener(), Source::ClientListener)?;
     if let (Some(etcd), Some(web)) = (ports.etcd, &mut web) {
         listen_for_web(web, etcd, certificates, &poll)?;
     }
-    let disk = Disk::start(&mut directory, config.persistence, &waker).map_err(system("start a disk thread"))?;
+    let disk =
+        Disk::start(&mut directory, config.persistence, &waker, &metrics).map_err(system("start a disk thread"))?;
     let slow = SlowLog::new(config.options.slow_request);
-    let resources = Resources { clock, poll, timer, disk, stop: stop.clone(), slow, host_info };
+    let resources =
+        Resources { clock, poll, timer, disk, stop: stop.clone(), note_log: NoteLog::new(&metrics), slow, host_info };
     let interfaces = Interfaces { peers, clients, etcd: web };
     Ok((EventLoop::new(node, interfaces, resources), directory, waker))
 }
@@ -295,7 +290,7 @@ pub fn answer_probes_during<T: Send>(config: &ServerConfig, work: impl FnOnce() 
     let mut poll = Poll::new().map_err(system("make a poll"))?;
     let waker = Waker::new(poll.registry(), Source::Waker.token()).map_err(system("make a waker"))?;
     let seed = random().map_err(system("draw a random number"))? as u64;
-    let mut web = EtcdPort::of(config, etcd::CONNECTIONS_MIN, seed, Clock::default().now());
+    let mut web = EtcdPort::of(config, etcd::CONNECTIONS_MIN, seed, &Registry::default(), Clock::default().now());
     listen_for_web(&mut web, listen::bind(&http.address, "HTTP")?, None, &poll)?;
     opening::serve_meanwhile(Some(&mut web), &mut poll, &waker, work).map_err(system("start a thread"))
 }

@@ -4,6 +4,7 @@ use crate::{fixture::http::get, http::single};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
+    net::SocketAddr,
     path::Path,
 };
 
@@ -101,6 +102,31 @@ fn every_line_of_the_metrics_is_in_the_format_and_the_numbers_move() {
     }
 }
 
+/// A page with every metric. That of HTTP responses appears with the first response.
+fn complete_page(address: SocketAddr) -> String {
+    get(address, "/livez");
+    get(address, "/metrics").1
+}
+
+/// `UPDATE_EXPECT=1` rewrites the table, which ends the manual.
+#[test]
+fn manual_lists_all_metrics() {
+    const HEADER: &str = "| metric | type | meaning |\n| --- | --- | --- |\n";
+    let (_cluster, address) = single();
+    let page = complete_page(address);
+    let row = |(name, (kind, samples)): (String, (String, BTreeMap<String, f64>))| {
+        let help = page.lines().find_map(|line| line.strip_prefix(&format!("# HELP {name} "))).unwrap();
+        let series = samples.keys().next().unwrap().trim_start_matches("_bucket");
+        let label = series.split_once('=').map(|(label, _)| label).filter(|label| *label != "le");
+        format!("| `{name}` | {kind}{} | {help} |\n", label.map_or(String::new(), |label| format!(" by `{label}`")))
+    };
+    let rows: String = read_metrics(&page).into_iter().map(row).collect();
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/operations.md");
+    let manual = fs::read_to_string(&path).unwrap();
+    let (prose, _) = manual.split_once(HEADER).expect("the manual has the table");
+    expect_test::expect_file![path].assert_eq(&format!("{prose}{HEADER}{rows}"));
+}
+
 /// The names of metrics in a text.
 fn names(text: &str) -> BTreeSet<&str> {
     let words = text.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
@@ -108,11 +134,11 @@ fn names(text: &str) -> BTreeSet<&str> {
 }
 
 #[test]
-fn alerts_and_dashboard_use_metrics_that_exist_and_the_page_lists_all() {
+fn alerts_and_dashboard_use_metrics_that_exist() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let read = |path: &str| fs::read_to_string(root.join(path)).unwrap();
     let (_cluster, address) = single();
-    let page = get(address, "/metrics").1;
+    let page = complete_page(address);
     let families = read_metrics(&page);
     let exists = |name: &str| {
         let is_part = |part: &str| {
@@ -128,7 +154,4 @@ fn alerts_and_dashboard_use_metrics_that_exist_and_the_page_lists_all() {
         assert!(unknown.is_empty() && used.len() >= least, "{path}: {unknown:?} of {used:?}");
     }
     serde_json::from_str::<serde_json::Value>(&read("deploy/dashboard.json")).unwrap();
-    let manual = read("docs/operations.md");
-    let listed = names(manual.split_once("\n## Metrics\n").expect("there is a list").1);
-    assert_eq!(listed, families.keys().map(String::as_str).collect());
 }

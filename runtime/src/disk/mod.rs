@@ -23,7 +23,10 @@ pub use files::Files;
 pub use persistence::Persistence;
 pub use sync_times::{SLOW_SYNC, SyncTimes};
 
-use crate::directory::Directory;
+use crate::{
+    directory::Directory,
+    metrics::{Gauge, Histogram, Registry, seconds},
+};
 use condition::Condition;
 use iosdb_core::{
     ids::OpId,
@@ -65,6 +68,8 @@ pub struct Disk {
     outstanding: Vec<(OpId, FileId, WorkerName)>,
     condition: Arc<Condition>,
     times: SyncTimes,
+    sync_duration: Histogram,
+    pending: Gauge,
     _watch: Watch,
 }
 
@@ -85,13 +90,22 @@ struct Worker {
 impl Disk {
     /// Starts the workers and the watch of a data directory. Each completed operation wakes the event loop through
     /// `waker`.
-    pub fn start(directory: &mut Directory, persistence: Persistence, waker: &Arc<Waker>) -> io::Result<Self> {
+    pub(crate) fn start(
+        directory: &mut Directory,
+        persistence: Persistence,
+        waker: &Arc<Waker>,
+        registry: &Registry,
+    ) -> io::Result<Self> {
         let (finished, done) = channel();
         let files = directory.files().map_err(|error| io::Error::other(error.to_string()))?;
         let names = files.into_iter().map(|(file, _)| file).collect();
         let files = Files::in_folder(directory.folder().clone(), persistence, names);
         let worker = |name: &str| Worker::start(name, files.clone(), finished.clone(), waker.clone());
+        let buckets = Histogram::new(sync_times::BOUNDS_US.map(|bound| seconds(Span::micros(bound))));
+        let help = "Time to write and sync a group commit of log records. Every write waits for it";
         Ok(Self {
+            sync_duration: registry.declare("ios_disk_sync_duration_seconds", help, buckets),
+            pending: registry.gauge("ios_disk_operations_pending", "Disk operations in progress"),
             journal: worker("disk")?,
             other: worker("disk-layout")?,
             _watch: Watch::start(directory, files.condition().clone(), waker.clone())?,
@@ -127,6 +141,7 @@ impl Disk {
             (None, _) => WorkerName::Other,
         };
         self.outstanding.push((op, file, name));
+        self.pending.set(self.outstanding.len() as u64);
         let worker = self.worker(name);
         worker.busy_since.get_or_insert(now);
         let jobs = worker.jobs.as_ref().expect("workers end when the disk is dropped");
@@ -141,9 +156,13 @@ impl Disk {
     /// The next completed operation, if any.
     pub fn completed(&mut self, now: Time) -> Option<(OpId, DiskResult)> {
         let (op, result, took) = self.done.try_recv().ok()?;
-        took.into_iter().for_each(|took| self.times.take(took));
+        if let Some(took) = took {
+            self.times.take(took);
+            self.sync_duration.observe(seconds(took));
+        }
         let position = self.outstanding.iter().position(|(outstanding, _, _)| *outstanding == op);
         let (_, _, name) = self.outstanding.remove(position.expect("it was submitted"));
+        self.pending.set(self.outstanding.len() as u64);
         let has_more = self.outstanding.iter().any(|(_, _, worker)| *worker == name);
         self.worker(name).busy_since = has_more.then_some(now);
         Some((op, result))
@@ -164,11 +183,6 @@ impl Disk {
     /// Lets old delays expire from [`SyncTimes::p99`]. To be called every few seconds at least.
     pub fn expire_times(&mut self, now: Time) {
         self.times.expire(now);
-    }
-
-    /// Number of operations under way on the workers.
-    pub fn outstanding(&self) -> usize {
-        self.outstanding.len()
     }
 }
 
@@ -253,7 +267,7 @@ mod tests {
         let mut directory = Directory::make(root.path(), NodeId(0), 7).unwrap();
         let poll = Poll::new().unwrap();
         let waker = Arc::new(Waker::new(poll.registry(), Token(0)).unwrap());
-        let disk = Disk::start(&mut directory, Persistence::Dsync, &waker).unwrap();
+        let disk = Disk::start(&mut directory, Persistence::Dsync, &waker, &Registry::default()).unwrap();
         Fixture { root, _directory: directory, poll, disk }
     }
 

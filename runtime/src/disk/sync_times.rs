@@ -1,9 +1,9 @@
-//! A histogram of how long group commits took.
+//! The 99th percentile of the duration of recent group commits.
 
 use iosdb_core::time::{Span, Time};
 
 /// Upper bounds of the buckets, in microseconds. Longer durations are counted after the last bucket.
-pub const BOUNDS_US: [u64; 14] =
+pub(super) const BOUNDS_US: [u64; 14] =
     [25, 50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 1_000_000];
 
 /// Group commits per era. [`SyncTimes::p99`] covers the last one to two eras.
@@ -18,7 +18,6 @@ const SLOW_FOR: Span = Span::secs(300);
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct SyncTimes {
     counts: [u64; BOUNDS_US.len() + 1],
-    sum_us: u64,
     /// The counts at the start of the last two eras, older first.
     eras: [[u64; BOUNDS_US.len() + 1]; 2],
     /// Longest duration in the previous era and in this one.
@@ -34,7 +33,6 @@ impl SyncTimes {
     pub fn take(&mut self, took: Span) {
         let us = took.0.div_ceil(1000);
         self.counts[BOUNDS_US.partition_point(|bound| *bound < us)] += 1;
-        self.sum_us = self.sum_us.saturating_add(us);
         self.longest_us[1] = self.longest_us[1].max(us);
         self.was_slow |= took > SLOW_SYNC;
         if self.count().is_multiple_of(ERA) {
@@ -67,38 +65,15 @@ impl SyncTimes {
         Span::micros(bound.map_or(longest_us, |(_, bound)| longest_us.min(*bound)))
     }
 
-    /// For each bucket, its bound in microseconds and the number of group commits that took no longer.
-    pub fn buckets(&self) -> impl Iterator<Item = (u64, u64)> {
-        let no_longer = self.counts.iter().scan(0, |sum, count| {
-            *sum += count;
-            Some(*sum)
-        });
-        BOUNDS_US.into_iter().zip(no_longer)
-    }
-
     /// Number of all group commits.
-    pub fn count(&self) -> u64 {
+    fn count(&self) -> u64 {
         self.counts.iter().sum()
-    }
-
-    /// Sum of all durations, in microseconds.
-    pub fn sum_us(&self) -> u64 {
-        self.sum_us
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_group_commit_counts_in_every_bucket_that_covers_it() {
-        let mut times = SyncTimes::default();
-        [0, 25_000, 25_001, 2_000_000_000].into_iter().for_each(|ns| times.take(Span::nanos(ns)));
-        let buckets: Vec<_> = times.buckets().collect();
-        assert_eq!((buckets[0], buckets[1], buckets[13]), ((25, 2), (50, 3), (1_000_000, 3)));
-        assert_eq!((times.count(), times.sum_us()), (4, 25 + 26 + 2_000_000));
-    }
 
     #[test]
     fn a_short_delay_does_not_mark_a_quiet_disk_as_slow_for_ever() {

@@ -19,9 +19,10 @@ mod tests;
 pub mod tls;
 
 use crate::{
-    http::{self, Form, HttpConfig, Page, PageData, Response, Traffic},
+    http::{self, Form, HttpConfig, Page, Response},
     links::{Source, clients::READ_PER_TURN, deadlines::Deadlines},
     local_client::first_connection,
+    metrics::{self, Counter, Family, Gauge, MemberStatus},
     server::ServerConfig,
     text_commands::{OUTCOME_WITHIN, TextCommands},
 };
@@ -46,6 +47,7 @@ use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     io,
     net::SocketAddr,
+    sync::atomic::Ordering,
     time::Duration,
 };
 use tls::{Certificates, Session, TlsFiles, TlsStatus};
@@ -118,6 +120,44 @@ impl Socket {
     }
 }
 
+struct PortMetrics {
+    registry: metrics::Registry,
+    evicted: Counter,
+    watches: Gauge,
+    responses: Family<[(&'static str, u16); 1], Counter>,
+    handshake_failures: Counter,
+    reload_failures: Counter,
+}
+
+impl PortMetrics {
+    fn new(registry: &metrics::Registry) -> Self {
+        Self {
+            registry: registry.clone(),
+            evicted: registry
+                .counter("ios_http_connections_evicted_total", "Idle connections closed to admit new ones"),
+            watches: registry.gauge("ios_etcd_watches", "Open watches of etcd clients"),
+            responses: registry.declare("ios_http_responses_total", "HTTP responses by status", Family::default()),
+            handshake_failures: registry.counter(
+                "ios_tls_handshake_failures_total",
+                "Failed TLS handshakes. The log has the client and the reason",
+            ),
+            reload_failures: registry.counter(
+                "ios_tls_reload_failures_total",
+                "Grows each second while the TLS files are changed and unusable. The old ones stay in use",
+            ),
+        }
+    }
+
+    /// Copies the values that the gateway and the certificates count by themselves.
+    fn sample(&self, gateway: &Gateway, tls: Option<TlsStatus>) {
+        self.watches.set(gateway.watches() as u64);
+        for (code, count) in gateway.responses() {
+            self.responses.get_or_create(&[("code", *code)]).inner().store(*count, Ordering::Relaxed);
+        }
+        self.reload_failures.inner().store(tls.map_or(0, |tls| tls.reload_failures), Ordering::Relaxed);
+    }
+}
+
 /// The port and its connections.
 pub(crate) struct EtcdPort {
     listeners: Vec<Listener>,
@@ -132,8 +172,7 @@ pub(crate) struct EtcdPort {
     readiness_checks: Vec<u64>,
     /// Commands refused because too many connections were busy.
     commands_refused: u64,
-    /// Connections closed to make room for others.
-    evicted: u64,
+    metrics: PortMetrics,
     evictions: LogLimiter,
     sessions: Sessions,
     editor: Editor,
@@ -147,17 +186,29 @@ pub(crate) struct EtcdPort {
     writable: BTreeSet<u64>,
     deadlines: Deadlines,
     setup_failures: LogLimiter,
-    handshake_failures: u64,
     handshake_log: LogLimiter,
 }
 
 impl EtcdPort {
     /// The port of a member, which does not listen yet.
-    pub(crate) fn of(config: &ServerConfig, connections_max: usize, seed: u64, now: Time) -> Self {
+    pub(crate) fn of(
+        config: &ServerConfig,
+        connections_max: usize,
+        seed: u64,
+        metrics: &metrics::Registry,
+        now: Time,
+    ) -> Self {
         let text_commands = TextCommands::new(&config.options);
         let scheme = if config.etcd.as_ref().is_some_and(|etcd| etcd.tls.is_some()) { "https" } else { "http" };
-        let port =
-            Self::new((scheme, config.clients.clone()), names(config), text_commands, connections_max, seed, now);
+        let port = Self::new(
+            (scheme, config.clients.clone()),
+            names(config),
+            text_commands,
+            connections_max,
+            seed,
+            metrics,
+            now,
+        );
         Self { gateway: port.gateway.with_version(config.etcd_version), version: config.etcd_version, ..port }
     }
 
@@ -168,6 +219,7 @@ impl EtcdPort {
         text_commands: TextCommands,
         connections_max: usize,
         seed: u64,
+        metrics: &metrics::Registry,
         now: Time,
     ) -> Self {
         let limits = Limits { busy: connections_max - CONNECTIONS_KEPT, ..Limits::default() };
@@ -181,7 +233,7 @@ impl EtcdPort {
             last_command: FIRST_COMMAND,
             readiness_checks: Vec::new(),
             commands_refused: 0,
-            evicted: 0,
+            metrics: PortMetrics::new(metrics),
             evictions: LogLimiter::default(),
             sessions: Sessions::new(FIRST_SESSION, seed, now),
             editor: Editor::new(clients),
@@ -193,7 +245,6 @@ impl EtcdPort {
             writable: BTreeSet::new(),
             deadlines: Deadlines::default(),
             setup_failures: LogLimiter::default(),
-            handshake_failures: 0,
             handshake_log: LogLimiter::after(HANDSHAKES_LOGGED),
         }
     }
@@ -311,25 +362,20 @@ impl EtcdPort {
         self.gateway.has_requests() || !self.readiness_checks.is_empty()
     }
 
-    /// Answers all requests that are no calls of etcd, pages from `page_data` and commands through the node.
-    pub(crate) fn answer(&mut self, now: Time, page_data: &PageData<'_>, node: &mut VecDeque<Input>) {
+    /// Answers all requests that are no calls of etcd, pages from `status` and commands through the node.
+    pub(crate) fn answer(&mut self, now: Time, status: &MemberStatus, node: &mut VecDeque<Input>) {
         for tag in std::mem::take(&mut self.readiness_checks) {
-            self.gateway.respond(match http::is_ready(page_data) {
+            self.gateway.respond(match http::is_ready(&status.report) {
                 true => ClientResponse::Done { tag },
                 false => ClientResponse::Refused { request: RequestKey::Tag(tag), refusal: Refusal::NotReady },
             });
         }
-        let tls = self.tls_status();
+        let follows = status.report.status.leader.is_some_and(|leader| leader != status.report.status.node);
         for HttpRequest { connection, stream, request } in self.gateway.take_requests() {
-            let traffic = Traffic {
-                connections: self.sockets.len(),
-                evicted: self.evicted,
-                watches: self.gateway.watches(),
-                responses: self.gateway.responses(),
-                tls: tls.as_ref(),
-                handshake_failures: self.handshake_failures,
-            };
-            let page = http::page(&request, page_data, traffic, self.gateway.names(), self.version);
+            if request.uri().path() == "/metrics" {
+                self.metrics.sample(&self.gateway, self.tls_status());
+            }
+            let page = http::page(&request, status, &self.metrics.registry, self.gateway.names(), self.version);
             let response = match page {
                 Page::Ready(response) => response,
                 Page::Ask(_) if self.gateway.is_crowded() => {
@@ -341,7 +387,7 @@ impl EtcdPort {
                     self.commands.insert(self.last_command, (connection, stream, command.form));
                     let action = Action::Submit {
                         request: self.last_command,
-                        ask: self.text_commands.ask(command.access, page_data.follows()),
+                        ask: self.text_commands.ask(command.access, follows),
                         payload: command.payload,
                         deadline: now + OUTCOME_WITHIN,
                         is_urgent: false,
@@ -456,7 +502,7 @@ impl EtcdPort {
         let idle = self.sockets.iter().filter(|(number, _)| !self.gateway.is_busy(**number));
         let Some((number, _)) = idle.min_by_key(|(_, socket)| socket.active_at) else { return };
         self.close(now, *number, "it was silent for longest, and others need room");
-        self.evicted += 1;
+        self.metrics.evicted.inc();
         if let Some(suppressed) = self.evictions.record(now) {
             let limit = self.connections_max;
             tracing::warn!(limit, suppressed, "too many connections over HTTP; closed the one silent for longest");
@@ -531,7 +577,7 @@ impl EtcdPort {
     fn report_handshake(&mut self, now: Time, number: u64) {
         let Some(Socket { address, tls: Some(tls), .. }) = self.sockets.get_mut(&number) else { return };
         let Some(why) = tls.take_handshake_failure() else { return };
-        self.handshake_failures += 1;
+        self.metrics.handshake_failures.inc();
         if let Some(suppressed) = self.handshake_log.record(now) {
             tracing::warn!(client = %address, suppressed, %why, "a TLS handshake has failed");
         }

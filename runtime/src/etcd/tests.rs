@@ -1,7 +1,7 @@
 //! Tests of the port over loopback with simulated time, and of the pages of unhealthy members.
 
 use super::*;
-use crate::{disk::SyncTimes, http::VERSION, notes::Counters, opening::serve_meanwhile};
+use crate::{http::VERSION, notes::NoteLog, opening::serve_meanwhile};
 use iosdb_core::{
     histogram::Latencies,
     ids::{ClusterId, Incarnation, Index, NodeId, Revision, View},
@@ -53,7 +53,6 @@ struct Side {
     lag: Option<u64>,
     storage: Storage,
     node: VecDeque<Input>,
-    counters: Counters,
 }
 
 /// Few enough for the open files that a process may have.
@@ -67,21 +66,11 @@ fn side(status: Status) -> Side {
     poll.registry().register(&mut listener, Source::WebListener.token(), Interest::READABLE).unwrap();
     let text_commands = TextCommands::new(&Options::default());
     let names = Names::default();
-    let mut port = EtcdPort::new(("http", String::new()), names, text_commands, CONNECTIONS, 1, Time(1));
+    let metrics = metrics::Registry::default();
+    let mut port = EtcdPort::new(("http", String::new()), names, text_commands, CONNECTIONS, 1, &metrics, Time(1));
     port.listen(listener, "HTTP", None);
-    let mut counters = Counters::default();
-    counters.take(&Note::Whole);
-    Side {
-        poll,
-        port,
-        address,
-        now: Time(1),
-        status,
-        lag: Some(0),
-        storage: Storage::Writable,
-        node: VecDeque::new(),
-        counters,
-    }
+    NoteLog::new(&metrics).record(Time(1), &Note::Whole, true);
+    Side { poll, port, address, now: Time(1), status, lag: Some(0), storage: Storage::Writable, node: VecDeque::new() }
 }
 
 impl Side {
@@ -121,21 +110,15 @@ impl Side {
             kept_bytes: Filled::default(),
             lag: self.lag,
             usage: Default::default(),
-            host: Host { clients: Filled { used: 4, limit: 10 }, storage: self.storage.clone(), ..Host::default() },
+            host: Host {
+                clients: Filled { used: 4, limit: 10 },
+                http_clients: self.port.connections(),
+                storage: self.storage.clone(),
+                ..Host::default()
+            },
         };
-        let page_data = PageData {
-            report,
-            counters: &self.counters,
-            latencies: &latencies,
-            started_unix_ns: 0,
-            unplanned_elections: 0,
-            refusals: Refusals { connections: 3, ..Refusals::default() },
-            clients_held: 2,
-            dropped: 5,
-            sync_times: &SyncTimes::default(),
-            disk_outstanding: 0,
-        };
-        self.port.answer(self.now, &page_data, &mut self.node);
+        let status = MemberStatus { report, latencies, refusals: Refusals { connections: 3, ..Refusals::default() } };
+        self.port.answer(self.now, &status, &mut self.node);
         self.port.serve(self.now, member, &mut self.node);
         self.port.flush(self.now);
     }
@@ -227,7 +210,7 @@ fn health_and_metrics_are_served_despite_silent_and_slow_connections() {
         let mut sockets = crowd(&mut side, first);
         assert_eq!(side.get("/livez"), (200, "ok\n".to_owned()));
         assert_eq!(side.get("/metrics").0, 200);
-        assert!(side.port.evicted > 0 && side.port.sockets.len() <= CONNECTIONS);
+        assert!(side.port.metrics.evicted.get() > 0 && side.port.sockets.len() <= CONNECTIONS);
         let last = sockets.last_mut().unwrap();
         assert_eq!(last.read(&mut [0; 9]).unwrap_err().kind(), io::ErrorKind::WouldBlock, "the newest ones stay");
     }
@@ -423,7 +406,7 @@ fn metrics_show_the_status_of_the_node() {
         ("ios_http_connections", "1"),
         ("ios_etcd_watches", "0"),
         ("ios_peers_connected", "1"),
-        ("ios_peer_messages_dropped_total", "5"),
+        ("ios_client_connections_refused_total", "3"),
         ("ios_request_duration_seconds_bucket{kind=\"read\",le=\"0.001\"}", "0"),
         ("ios_request_duration_seconds_bucket{kind=\"read\",le=\"0.0025\"}", "1"),
         ("ios_request_duration_seconds_sum{kind=\"read\"}", "0.0015"),

@@ -4,16 +4,14 @@
 //! *Not provided*: compression and authentication. Every program that can reach the port may use it;
 //! [`iosdb_gateway::browsers`] restricts the requests that web pages make.
 
+mod checks;
 mod command;
 mod keys;
-mod metrics;
-mod page_data;
 mod pages;
 mod probes;
 mod response;
 
 pub(crate) use command::{Form, answer};
-pub(crate) use page_data::{PageData, Traffic};
 pub(crate) use pages::{Page, page, while_opening};
 pub(crate) use probes::is_ready;
 pub(crate) use response::Response;

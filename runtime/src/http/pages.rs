@@ -1,15 +1,15 @@
-//! Routes each path to its page. Pages are rendered at once from [`PageData`]; only commands go to the cluster.
+//! Routes each path to its page. Pages are rendered from a [`MemberStatus`]; only commands go to the cluster.
 
 use super::{
-    VERSION,
+    VERSION, checks,
     command::{self, Command},
-    keys, metrics,
-    page_data::{PageData, Traffic},
-    probes,
+    keys, probes,
     response::Response,
 };
+use crate::metrics::{self, MemberStatus, Registry};
 use bytes::Bytes;
 use http::{Method, Request, Uri};
+use iosdb_core::message::Report;
 use iosdb_gateway::{
     Version,
     browsers::{self, Names},
@@ -29,8 +29,8 @@ const PATHS: &str = "there are /metrics, /livez, /readyz, /readyz?verbose, /heal
 /// Handles one request.
 pub(crate) fn page(
     request: &Request<Bytes>,
-    page_data: &PageData<'_>,
-    traffic: Traffic<'_>,
+    status: &MemberStatus,
+    registry: &Registry,
     names: &Names,
     etcd_version: Version,
 ) -> Page {
@@ -60,10 +60,10 @@ pub(crate) fn page(
         {
             Response::text(405, format!("{path} is read with GET or HEAD")).with("Allow", "GET, HEAD, OPTIONS")
         }
-        "/metrics" => Response::text(200, metrics::page(page_data, traffic)).typed(metrics::CONTENT_TYPE),
+        "/metrics" => Response::text(200, registry.render(status)).typed(metrics::CONTENT_TYPE),
         "/livez" => probes::livez(request.uri()),
-        "/readyz" => probes::readyz(request.uri(), page_data),
-        "/health" => health(request.uri(), page_data),
+        "/readyz" => probes::readyz(request.uri(), &status.report),
+        "/health" => health(request.uri(), &status.report),
         "/version" => version(etcd_version),
         _ => Response::text(404, format!("nothing is here; {PATHS}")),
     };
@@ -94,9 +94,9 @@ fn version(version: Version) -> Response {
 }
 
 /// The format of etcd, where `health` is a string, not a boolean.
-fn health(uri: &Uri, page_data: &PageData<'_>) -> Response {
-    let further = page_data.health_checks().into_iter().filter(|check| !probes::is_excluded(uri, check.name));
-    let failed = probes::included(uri, page_data).into_iter().chain(further).find_map(|check| check.failed);
+fn health(uri: &Uri, report: &Report) -> Response {
+    let further = checks::health(report).into_iter().filter(|check| !probes::is_excluded(uri, check.name));
+    let failed = probes::included(uri, report).into_iter().chain(further).find_map(|check| check.failed);
     let (status, health) = if failed.is_none() { (200, "true") } else { (503, "false") };
     let body = serde_json::json!({"health": health, "reason": failed.unwrap_or_default()}).to_string();
     Response::text(status, body).typed("application/json")

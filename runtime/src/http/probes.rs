@@ -1,12 +1,13 @@
 //! `/readyz` and `/livez` in etcd's form: all checks, or one by `/readyz/NAME`, with `?verbose` and `?exclude=NAME`.
 //!
-//! Each check of etcd stands for a group of the checks in [`PageData::checks`], so that its probes work unchanged.
+//! Each check of etcd stands for a group of the checks in [`checks::readiness`], so that its probes work unchanged.
 
 use super::{
-    page_data::{Check, PageData},
+    checks::{self, Check},
     response::Response,
 };
 use http::Uri;
+use iosdb_core::message::Report;
 
 const DATA_CORRUPTION: &str = "data_corruption";
 const SERIALIZABLE_READ: &str = "serializable_read";
@@ -14,8 +15,8 @@ const LINEARIZABLE_READ: &str = "linearizable_read";
 const NON_LEARNER: &str = "non_learner";
 
 /// The check of etcd that fails if this one does. A member that answers at all serves serializable reads.
-fn group(check: &Check, page_data: &PageData<'_>) -> Option<&'static str> {
-    let status = &page_data.report.status;
+fn group(check: &Check, report: &Report) -> Option<&'static str> {
+    let status = &report.status;
     match check.name {
         "running" if status.role == "learner" => Some(NON_LEARNER),
         "caught-up" if status.log_incomplete || status.unknown > 0 => Some(DATA_CORRUPTION),
@@ -39,15 +40,15 @@ pub(super) fn is_excluded(uri: &Uri, name: &str) -> bool {
 }
 
 /// The checks of readiness that the query excludes neither by their names nor by those of their groups.
-pub(super) fn included(uri: &Uri, page_data: &PageData<'_>) -> Vec<Check> {
+pub(super) fn included(uri: &Uri, report: &Report) -> Vec<Check> {
     let is_in =
-        |check: &Check| !group(check, page_data).into_iter().chain([check.name]).any(|name| is_excluded(uri, name));
-    page_data.checks().into_iter().filter(is_in).collect()
+        |check: &Check| !group(check, report).into_iter().chain([check.name]).any(|name| is_excluded(uri, name));
+    checks::readiness(report).into_iter().filter(is_in).collect()
 }
 
 /// Whether `/readyz` answers with 200.
-pub(crate) fn is_ready(page_data: &PageData<'_>) -> bool {
-    page_data.checks().iter().all(|check| check.failed.is_none())
+pub(crate) fn is_ready(report: &Report) -> bool {
+    checks::readiness(report).iter().all(|check| check.failed.is_none())
 }
 
 /// Whether a path is `page` or one below it.
@@ -55,18 +56,18 @@ pub(super) fn is_below(path: &str, page: &str) -> bool {
     path.strip_prefix(page).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-pub(super) fn readyz(uri: &Uri, page_data: &PageData<'_>) -> Response {
+pub(super) fn readyz(uri: &Uri, report: &Report) -> Response {
     let of_etcd = |own: &[Check]| {
         [DATA_CORRUPTION, SERIALIZABLE_READ, LINEARIZABLE_READ, NON_LEARNER].map(|name| {
-            let mut members = own.iter().filter(|check| group(check, page_data) == Some(name));
+            let mut members = own.iter().filter(|check| group(check, report) == Some(name));
             Check { name, failed: members.find_map(|check| check.failed.clone()) }
         })
     };
     if let Some(name) = uri.path().strip_prefix("/readyz/") {
-        let own = page_data.checks();
+        let own = checks::readiness(report);
         return one(uri, name, of_etcd(&own).into_iter().chain(own).collect());
     }
-    let own = included(uri, page_data);
+    let own = included(uri, report);
     let groups = of_etcd(&own).into_iter().filter(|check| !is_excluded(uri, check.name));
     respond(uri, &groups.collect::<Vec<_>>(), &own)
 }

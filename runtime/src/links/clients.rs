@@ -23,6 +23,7 @@ use super::{
     deadlines::Deadlines,
     memory_budget::{MemoryBudget, UNIDENTIFIED_PART},
 };
+use crate::metrics::{self, Gauge};
 use bytes::Bytes;
 use iosdb_core::{
     ids::ConnectionId,
@@ -105,6 +106,7 @@ pub(crate) struct Clients {
     unsent: Vec<u64>,
     io_batch: IoBatch,
     memory_budget: MemoryBudget,
+    buffered: Gauge,
     /// When this loop iteration began.
     now: Time,
     refused: u64,
@@ -115,7 +117,8 @@ pub(crate) struct Clients {
 
 impl Clients {
     /// Accepts clients from `listener`.
-    pub(crate) fn new(listener: TcpListener, limits: ClientLimits) -> Self {
+    pub(crate) fn new(listener: TcpListener, limits: ClientLimits, metrics: &metrics::Registry) -> Self {
+        let help = "Memory for incomplete requests and unsent responses, out of `clients_memory`";
         Self {
             acceptor: Acceptor::new(listener, "clients"),
             connections: Slab::default(),
@@ -126,6 +129,7 @@ impl Clients {
             unsent: Vec::new(),
             io_batch: IoBatch::of(BATCH_MIN),
             memory_budget: MemoryBudget::new(limits.memory),
+            buffered: metrics.gauge("ios_client_buffer_bytes", help),
             now: Time::ZERO,
             refused: 0,
             refusals: LogLimiter::default(),
@@ -244,6 +248,7 @@ impl Clients {
         }
         unsent.clear();
         self.unsent = unsent;
+        self.buffered.set(self.memory_budget.all() as u64);
     }
 
     fn flush_one(&mut self, number: u64, ahead: Option<io::Result<usize>>, inputs: &mut VecDeque<Input>) {

@@ -21,6 +21,7 @@ use super::{
     peer_stream::{Arrival, PeerStream},
     reachability::Reachability,
 };
+use crate::metrics::{self, Counter};
 use bytes::Bytes;
 use iosdb_core::{
     ids::{NodeId, NodeSet},
@@ -90,8 +91,7 @@ pub(crate) struct Peers {
     io_batch: IoBatch,
     /// Messages of the connection being read. The buffer is kept to reuse its memory.
     received: Vec<Arrival>,
-    /// Messages dropped so far because a queue was full.
-    dropped: u64,
+    dropped: Counter,
     reachability: Reachability,
     unidentified_closed: LogLimiter,
     setup_failures: LogLimiter,
@@ -134,8 +134,10 @@ impl Peers {
         options: &Options,
         listener: TcpListener,
         waker: &Arc<Waker>,
+        metrics: &metrics::Registry,
         now: Time,
     ) -> Self {
+        let help = "Messages to other members that were dropped because a send queue was full";
         let mut peers = Self {
             me,
             listed: addresses.clone(),
@@ -150,7 +152,7 @@ impl Peers {
             names: Resolver::new(waker.clone()),
             io_batch: IoBatch::of(2),
             received: Vec::new(),
-            dropped: 0,
+            dropped: metrics.counter("ios_peer_messages_dropped_total", help),
             reachability: Reachability::default(),
             unidentified_closed: LogLimiter::default(),
             setup_failures: LogLimiter::default(),
@@ -217,7 +219,7 @@ impl Peers {
 
     /// Messages dropped so far because a queue was full.
     pub(crate) fn dropped(&self) -> u64 {
-        self.dropped
+        self.dropped.get()
     }
 
     /// Number of links that carry messages.
@@ -295,11 +297,11 @@ impl Peers {
                 list_once(&mut self.unsent, &mut socket.unsent, *number);
                 continue;
             }
-            self.dropped += 1;
-            if self.dropped.is_power_of_two() {
+            let dropped = self.dropped.inc() + 1;
+            if dropped.is_power_of_two() {
                 tracing::warn!(
                     %peer,
-                    dropped = self.dropped,
+                    dropped,
                     "the send queue to a peer is full; dropping messages to it"
                 );
             }

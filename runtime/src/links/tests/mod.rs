@@ -83,7 +83,7 @@ fn client_side(connections: usize) -> ClientSide {
 fn limited(limits: ClientLimits) -> ClientSide {
     let (listener, address) = listener();
     let poll = Poll::new().unwrap();
-    let mut clients = Clients::new(listener, limits);
+    let mut clients = Clients::new(listener, limits, &Default::default());
     poll.registry().register(clients.listener(), Source::ClientListener.token(), Interest::READABLE).unwrap();
     ClientSide { poll, clients, address, inputs: VecDeque::new(), now: Time(1) }
 }
@@ -246,7 +246,8 @@ impl PeerSide {
     fn named(id: u8, addresses: &BTreeMap<NodeId, String>, listener: TcpListener) -> Self {
         let poll = Poll::new().unwrap();
         let waker = Arc::new(Waker::new(poll.registry(), Source::Waker.token()).unwrap());
-        let mut peers = Peers::new(NodeId(id), addresses, &Options::default(), listener, &waker, Time(1));
+        let mut peers =
+            Peers::new(NodeId(id), addresses, &Options::default(), listener, &waker, &Default::default(), Time(1));
         poll.registry().register(peers.listener(), Source::PeerListener.token(), Interest::READABLE).unwrap();
         Self { id: NodeId(id), poll, peers, inputs: VecDeque::new() }
     }

@@ -1,0 +1,58 @@
+//! The health checks behind `/readyz` and `/health`.
+
+use crate::conditions::{self, Condition};
+use iosdb_core::message::{AlarmKind, Report, Status};
+
+/// One condition of readiness.
+pub(super) struct Check {
+    pub(super) name: &'static str,
+    /// The problem, or `None` if the condition holds.
+    pub(super) failed: Option<String>,
+}
+
+/// The conditions under which the member can serve clients, and counts in a quorum.
+pub(super) fn readiness(report: &Report) -> [Check; 6] {
+    let Status { role, leader, node, reachable, .. } = &report.status;
+    // A learner has no vote. If it were ready, a rolling restart would stop another member, and lose the quorum.
+    let runs = !matches!(role.as_str(), "opening" | "founding" | "learner" | "stopping");
+    let hears = leader.is_none_or(|leader| leader == *node || reachable.contains(&leader));
+    let recovers = *leader == Some(*node) && role == "recovering";
+    let check = |name, holds: bool, why: String| Check { name, failed: (!holds).then_some(why) };
+    let silent = leader.map_or("there is no leader to hear from".to_owned(), |leader| format!("no link to {leader}"));
+    let disk = [
+        conditions::DATA_DIRECTORY_GONE,
+        conditions::DISK_FULL,
+        conditions::DISK_READ_ONLY,
+        conditions::DISK_PERMISSION_DENIED,
+        conditions::DISK_STALLED,
+        conditions::OUT_OF_RESOURCES,
+    ];
+    [
+        check("running", runs && !recovers, format!("the node is {role}")),
+        check("leader-known", leader.is_some(), format!("no leader is known; the node is {role}")),
+        check("leader-heard", hears && leader.is_some(), silent),
+        none_of(report, "caught-up", &[conditions::REPAIRING, conditions::BEHIND]),
+        none_of(report, "writable", &disk),
+        none_of(report, "committing", &[conditions::COMMITS_STALLED]),
+    ]
+}
+
+/// Further checks for `/health`. They leave the member ready, because they fail at all members at once, and clients
+/// must still get through: to read, to delete keys, or to clear an alarm.
+pub(super) fn health(report: &Report) -> [Check; 4] {
+    let alarm = |kind| {
+        let is_raised = report.usage.alarms.iter().any(|alarm| alarm.kind == kind);
+        let is_full = kind == AlarmKind::NoSpace && conditions::QUOTA_EXCEEDED.describe(report).is_some();
+        (is_raised || is_full).then(|| format!("ALARM {kind}"))
+    };
+    [
+        Check { name: "NOSPACE", failed: alarm(AlarmKind::NoSpace) },
+        Check { name: "CORRUPT", failed: alarm(AlarmKind::Corrupt) },
+        none_of(report, "log-space", &[conditions::LOG_FULL]),
+        none_of(report, "certificate", &[conditions::CERTIFICATE_INVALID]),
+    ]
+}
+
+fn none_of(report: &Report, name: &'static str, conditions: &[Condition]) -> Check {
+    Check { name, failed: conditions.iter().find_map(|condition| condition.describe(report)) }
+}

@@ -1,0 +1,136 @@
+//! Metrics for Prometheus.
+//!
+//! A component gets the [`Registry`] in its constructor, declares its metrics there, and keeps the handles:
+//! ```text
+//! dropped: registry.counter("ios_peer_messages_dropped_total", "Messages to other members that were dropped"),
+//! self.dropped.inc();
+//! ```
+//! Counters and gauges are atomics. Values that the node reports need no handle: they are rows of the table in
+//! [`status`].
+//!
+//! Names follow the conventions of Prometheus: they end with the unit (`_seconds`, `_bytes`), and for a counter with
+//! `_total`. Alerts and dashboards rely on them, so a metric that changes its meaning gets a new name. The help text is
+//! also the entry in `docs/operations.md`: `UPDATE_EXPECT=1 cargo test -p iosdb --test program metrics` rewrites that.
+
+mod status;
+
+pub(crate) use prometheus_client::{
+    encoding::prometheus_text::CONTENT_TYPE,
+    metrics::{counter::Counter, family::Family, histogram::Histogram},
+};
+pub(crate) use status::MemberStatus;
+
+use iosdb_core::time::Span;
+use prometheus_client::{
+    encoding::{EncodeMetric, MetricEncoder, prometheus_text},
+    metrics::{MetricType, TypedMetric, gauge},
+    registry::{self, Metric},
+};
+use std::{
+    fmt,
+    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::AtomicU64},
+};
+
+pub(crate) type Gauge = gauge::Gauge<u64, AtomicU64>;
+
+/// The metrics of one member. Clones share them, on any thread. Only declaring and rendering take the lock.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Registry(Arc<Mutex<registry::Registry>>);
+
+impl Registry {
+    pub(crate) fn counter(&self, name: &str, help: &str) -> Counter {
+        self.declare(name, help, Counter::default())
+    }
+
+    pub(crate) fn gauge(&self, name: &str, help: &str) -> Gauge {
+        self.declare(name, help, Gauge::default())
+    }
+
+    /// Declares a metric of any type, and returns its handle. `name` is the complete name, and `help` has no final
+    /// period. [`Histogram`] and [`Family`] take a lock at each use, so they do not belong on the path of a request.
+    pub(crate) fn declare<M: Metric + Clone>(&self, name: &str, help: &str, metric: M) -> M {
+        self.add(name, help, metric.clone());
+        metric
+    }
+
+    /// Declares a metric with one label, whose values are known in advance. Using a series needs no lookup.
+    pub(crate) fn labeled<M: Metric + TypedMetric>(
+        &self,
+        name: &str,
+        help: &str,
+        label: &'static str,
+        series: impl IntoIterator<Item = (impl ToString, M)>,
+    ) {
+        let series = series.into_iter().map(|(value, metric)| ([(label, value.to_string())], metric));
+        self.add(name, help, Labeled(series.collect()));
+    }
+
+    /// Declares a metric whose value `sample` computes for each scrape.
+    pub(crate) fn sampled<M: EncodeMetric + TypedMetric>(
+        &self,
+        name: &str,
+        help: &str,
+        sample: impl Fn() -> M + Send + Sync + 'static,
+    ) {
+        self.add(name, help, Sampled(sample));
+    }
+
+    /// The page `/metrics`, in the format [`CONTENT_TYPE`].
+    pub(crate) fn render(&self, status: &MemberStatus) -> String {
+        let mut page = String::with_capacity(16 << 10);
+        for registry in [&status.metrics(), self] {
+            prometheus_text::encode(&mut page, &registry.lock()).expect("writing to a string cannot fail");
+        }
+        page
+    }
+
+    fn add(&self, name: &str, help: &str, metric: impl Metric) {
+        // The encoder appends the suffix. Declarations have it too, so that a search for the name finds them.
+        let name = match metric.metric_type() {
+            MetricType::Counter => name.strip_suffix("_total").expect("the name of a counter ends with _total"),
+            _ => name,
+        };
+        self.lock().register(name, help, metric);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, registry::Registry> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A duration in the unit of Prometheus.
+pub(crate) fn seconds(span: Span) -> f64 {
+    span.0 as f64 / 1e9
+}
+
+/// The series of a metric with one label, in a fixed order.
+#[derive(Debug)]
+struct Labeled<M>(Vec<([(&'static str, String); 1], M)>);
+
+impl<M: EncodeMetric + TypedMetric> EncodeMetric for Labeled<M> {
+    fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
+        self.0.iter().try_for_each(|(label, metric)| metric.encode(encoder.encode_family(label)?))
+    }
+
+    fn metric_type(&self) -> MetricType {
+        M::TYPE
+    }
+}
+
+struct Sampled<F>(F);
+
+impl<F> fmt::Debug for Sampled<F> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Sampled")
+    }
+}
+
+impl<M: EncodeMetric + TypedMetric, F: Fn() -> M> EncodeMetric for Sampled<F> {
+    fn encode(&self, encoder: MetricEncoder<'_>) -> fmt::Result {
+        self.0().encode(encoder)
+    }
+
+    fn metric_type(&self) -> MetricType {
+        M::TYPE
+    }
+}

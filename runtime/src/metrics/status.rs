@@ -1,0 +1,158 @@
+//! The metrics that derive from the status of a member. They are computed for each scrape.
+
+use super::{Registry, seconds};
+use crate::conditions;
+use iosdb_core::{
+    histogram::{Histogram, Latencies},
+    message::{Refusals, Report, Storage},
+};
+use prometheus_client::{
+    encoding::{EncodeMetric, MetricEncoder, NoLabelSet},
+    metrics::{MetricType, TypedMetric, counter::ConstCounter, gauge::ConstGauge},
+};
+use std::fmt;
+
+/// The state of a member at one moment.
+#[derive(Clone, Debug)]
+pub(crate) struct MemberStatus {
+    pub(crate) report: Report,
+    pub(crate) latencies: Latencies,
+    /// The refusals since the start.
+    pub(crate) refusals: Refusals,
+}
+
+/// All roles: the name in the status, and the name in metrics.
+const ROLES: [(&str, &str); 9] = [
+    ("opening", "opening"),
+    ("founding", "founding"),
+    ("learner", "learner"),
+    ("follower", "follower"),
+    ("pre-candidate", "pre_candidate"),
+    ("candidate", "candidate"),
+    ("recovering", "recovering"),
+    ("leader", "leader"),
+    ("stopping", "stopping"),
+];
+
+/// Name, value and help text. A name that ends with `_total` is that of a counter, any other that of a gauge.
+type Row = (&'static str, fn(&MemberStatus) -> u64, &'static str);
+
+#[rustfmt::skip]
+const TABLE: &[Row] = &[
+    ("ios_member_id", |it| it.report.status.node.0.into(), "The id of this member"),
+    ("ios_member_starts_total", |it| it.report.status.incarnation.0, "Starts of this member on its data directory"),
+    ("ios_members", |it| it.report.status.members.len() as u64, "Members of the cluster"),
+    ("ios_peers_connected", peers_connected, "Other members that this one is connected to"),
+    ("ios_addresses_checksum", addresses_checksum,
+        "A checksum of the addresses of all members. It should be equal at all members"),
+    ("ios_has_leader", |it| it.report.status.leader.is_some().into(), "1 if this member leads or follows a leader"),
+    ("ios_view", |it| it.report.status.view.round, "The view, like a term in Raft. Every election raises it"),
+
+    ("ios_commit_index", |it| it.report.status.commit_index.0,
+        "The last log index that this member knows to be committed"),
+    ("ios_applied_index", |it| it.report.status.applied.0,
+        "The last log index that is applied. A member that lags behind the others is slow or partitioned"),
+    ("ios_last_log_index", |it| it.report.status.last.0, "The last log index that this member stores"),
+    ("ios_log_entries", |it| it.report.kept.used, "Entries in the log"),
+    ("ios_log_entries_limit", |it| it.report.kept.limit,
+        "Entries at which the leader refuses writes until a snapshot is complete: the setting `length`"),
+    ("ios_log_entries_missing", |it| it.report.status.unknown,
+        "Log entries that the disk lost and that are still to be fetched from other members"),
+    ("ios_log_incomplete", |it| it.report.status.log_incomplete.into(),
+        "1 while the member repairs a log that has lost an unknown number of entries"),
+
+    ("ios_revision", |it| it.report.status.revision.0, "The revision of the store"),
+    ("ios_keys", |it| it.report.usage.keys, "Keys in the store"),
+    ("ios_leases", |it| it.report.usage.leases, "Leases in the store"),
+    ("ios_state_bytes", |it| it.report.usage.state.used, "Memory of all keys, values and leases"),
+    ("ios_state_quota_bytes", |it| it.report.usage.state.limit,
+        "The quota `max_state_bytes`, above which this member refuses growth; 0 if there is none"),
+    ("ios_history_bytes", |it| it.report.usage.history.used, "Memory of earlier versions of keys"),
+    ("ios_history_limit_bytes", |it| it.report.usage.history.limit,
+        "The size at which the oldest versions are compacted"),
+
+    ("ios_sessions", |it| it.report.status.sessions, "Open sessions of clients, in the whole cluster"),
+    ("ios_requests_queued", |it| it.report.queued.used,
+        "Writes that wait for a log index. It stays above zero only under overload"),
+    ("ios_client_connections", |it| it.report.host.clients.used, "Connections to the client port"),
+    ("ios_http_connections", |it| it.report.host.http_clients.used, "Connections to the HTTP port"),
+    ("ios_client_connections_refused_total", |it| it.refusals.connections,
+        "Connections that were refused because of `clients_max` or the limit of open files"),
+    ("ios_client_connections_out_of_memory_total", |it| it.refusals.out_of_memory,
+        "Connections that were closed because `clients_memory` was used up"),
+
+    ("ios_disk_writable", |it| (it.report.host.storage == Storage::Writable).into(),
+        "1 if the data directory accepts writes; 0 if its disk is full, read-only or hangs, or the directory is gone"),
+    ("ios_data_directory_gone", |it| matches!(it.report.host.storage, Storage::Gone(_)).into(),
+        "1 if the data directory was deleted, replaced or unmounted. The member's data is then in memory only, so do \
+         not stop it before others have the data"),
+    ("ios_disk_free_bytes", |it| it.report.host.disk.limit.saturating_sub(it.report.host.disk.used),
+        "Free space of the file system that holds the data directory"),
+    ("ios_disk_size_bytes", |it| it.report.host.disk.limit, "Size of the file system that holds the data directory"),
+];
+
+fn peers_connected(member: &MemberStatus) -> u64 {
+    let status = &member.report.status;
+    status.reachable.iter().filter(|peer| **peer != status.node).count() as u64
+}
+
+fn addresses_checksum(MemberStatus { report, .. }: &MemberStatus) -> u64 {
+    crc32fast::hash(format!("{:?}{:?}", report.host.peer_addresses, report.client_addresses).as_bytes()).into()
+}
+
+impl MemberStatus {
+    /// The rows of [`TABLE`], and the metrics that have labels or are no natural numbers.
+    pub(super) fn metrics(&self) -> Registry {
+        let (page, report) = (Registry::default(), &self.report);
+        let Report { status, host, .. } = report;
+        for (name, value, help) in TABLE {
+            match name.ends_with("_total") {
+                true => page.add(name, help, ConstCounter::new(value(self))),
+                false => page.add(name, help, ConstGauge::new(value(self))),
+            }
+        }
+        let flag = |is_set: bool| ConstGauge::new(u64::from(is_set));
+        page.labeled("ios_build_info", "The version that runs, as a label", "version", [(&host.version, flag(true))]);
+        let cluster = status.cluster.map_or("none".to_owned(), |cluster| cluster.to_string());
+        let help = "The id of the cluster, as a label. It should be equal at all members";
+        page.labeled("ios_cluster_info", help, "cluster_id", [(cluster, flag(true))]);
+        let help = "1 for the role that this member has, 0 for all others. One member should be the leader";
+        page.labeled("ios_role", help, "role", ROLES.map(|(role, name)| (name, flag(role == status.role))));
+        let conditions = conditions::ALL.iter().map(|it| (it.name, flag(it.describe(report).is_some())));
+        let help = "1 while the member has the condition with this name, such as `disk-full`. The runbook lists them";
+        page.labeled("ios_condition", help, "name", conditions);
+
+        let leader = ConstGauge::new(status.leader.map_or(-1, |leader| i64::from(leader.0)));
+        page.add("ios_leader_id", "The id of the leader, or -1 if this member knows none", leader);
+        let time = ConstGauge::new(host.unix_ns as f64 / 1e9);
+        page.add("ios_time_seconds", "The Unix time at this member, to detect clock skew", time);
+        let expiry = ConstGauge::new(host.certificate.as_ref().map_or(f64::INFINITY, |it| it.not_after as f64));
+        let help = "The Unix time at which the certificate in use expires, or an intermediate one; `+Inf` without TLS";
+        page.add("ios_tls_certificate_expiry_timestamp_seconds", help, expiry);
+
+        let Latencies { writes, reads, sessions } = self.latencies.clone();
+        let kinds = [("write", writes), ("read", reads), ("session", sessions)].map(|(kind, it)| (kind, Latency(it)));
+        let help = "Latency from the arrival of a request to its response, on any port. Refused requests do not count";
+        page.labeled("ios_request_duration_seconds", help, "kind", kinds);
+        page
+    }
+}
+
+/// A histogram that the node has filled.
+#[derive(Debug)]
+struct Latency(Histogram);
+
+impl TypedMetric for Latency {
+    const TYPE: MetricType = MetricType::Histogram;
+}
+
+impl EncodeMetric for Latency {
+    fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
+        let buckets: Vec<_> = self.0.buckets().map(|(bound, count)| (seconds(bound), count)).collect();
+        encoder.encode_histogram::<NoLabelSet>(self.0.sum_ns() as f64 / 1e9, self.0.count(), &buckets, None)
+    }
+
+    fn metric_type(&self) -> MetricType {
+        Self::TYPE
+    }
+}
