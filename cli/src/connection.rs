@@ -161,7 +161,7 @@ impl Connection {
                 Some(outcome) => break outcome,
                 None => self.client.turn(None).map_err(|error| Failure::system("wait for an answer", error))?,
             }
-            let has_wrong_port = self.client.troubles().any(|(_, trouble)| trouble.starts_with(WRONG_PORT));
+            let has_wrong_port = self.client.connection_errors().any(|(_, error)| error.starts_with(WRONG_PORT));
             if has_wrong_port
                 && !std::mem::replace(&mut self.is_checked, true)
                 && let Err(failure) = check_ports(&self.endpoints)
@@ -178,8 +178,8 @@ impl Connection {
                 self.is_checked = true;
                 Ok(Answer { revision, reply })
             }
-            Outcome::NotDone { why } => Err(self.with_troubles(Failure::not_done(&why))),
-            Outcome::Unknown { why } => Err(self.with_troubles(Failure::unknown(&why))),
+            Outcome::NotDone { why } => Err(self.with_connection_errors(Failure::not_done(&why))),
+            Outcome::Unknown { why } => Err(self.with_connection_errors(Failure::unknown(&why))),
         }
     }
 
@@ -190,10 +190,10 @@ impl Connection {
         }
     }
 
-    fn with_troubles(&self, mut failure: Failure) -> Failure {
-        // The message may name the trouble at an endpoint already.
-        let more = self.client.troubles().filter(|(address, _)| !failure.message.contains(address));
-        let more: String = more.map(|(address, trouble)| format!("; {address}: {trouble}")).collect();
+    fn with_connection_errors(&self, mut failure: Failure) -> Failure {
+        // The message may name the error at an endpoint already.
+        let more = self.client.connection_errors().filter(|(address, _)| !failure.message.contains(address));
+        let more: String = more.map(|(address, error)| format!("; {address}: {error}")).collect();
         failure.message.push_str(&more);
         failure
     }

@@ -1,7 +1,7 @@
 //! Tests of the client libraries against a server in the same process.
 
 use bytes::Bytes;
-use iosdb_client::*;
+use iosdb_client::{driver::*, *};
 use iosdb_core::{
     client::{ClientOptions, OperationId, Outcome},
     configuration::{Configuration, ConfigurationDraft},
@@ -91,11 +91,11 @@ fn counted(outcome: Outcome) -> (u64, u64) {
     (found.count, revision.0 - 1)
 }
 
-fn finish(pipeline: &mut Pipeline, operations: usize) -> Vec<Completion> {
+fn finish(driver: &mut Driver, operations: usize) -> Vec<Completion> {
     let mut all = Vec::new();
     while all.len() < operations {
-        pipeline.turn(None).unwrap();
-        all.extend(pipeline.completions());
+        driver.turn(None).unwrap();
+        all.extend(driver.completions());
     }
     all
 }
@@ -103,30 +103,30 @@ fn finish(pipeline: &mut Pipeline, operations: usize) -> Vec<Completion> {
 #[test]
 fn many_operations_of_many_sessions_on_two_connections_are_each_done_once() {
     let alone = Alone::start();
-    let options = PipelineOptions { sessions: 7, connections: 2, client: ClientOptions::default() };
-    let mut pipeline = Pipeline::new(std::slice::from_ref(&alone.address), options).unwrap();
-    let deadline = pipeline.now() + TIMEOUT;
+    let options = DriverOptions { sessions: 7, connections: 2, client: ClientOptions::default() };
+    let mut driver = Driver::new(std::slice::from_ref(&alone.address), options).unwrap();
+    let deadline = driver.now() + TIMEOUT;
     let mut submitted: Vec<OperationId> =
-        (0..1000).map(|key| pipeline.submit(Access::Write, put(key), deadline)).collect();
-    submitted.extend((0..100).map(|_| pipeline.submit(Access::Read, count(), deadline)));
-    let mut completions = finish(&mut pipeline, submitted.len());
-    assert_eq!(pipeline.connections(), 2);
+        (0..1000).map(|key| driver.submit(Access::Write, put(key), deadline)).collect();
+    submitted.extend((0..100).map(|_| driver.submit(Access::Read, count(), deadline)));
+    let mut completions = finish(&mut driver, submitted.len());
+    assert_eq!(driver.connections(), 2);
     completions.sort_by_key(|completion| completion.operation);
     assert!(completions.iter().all(|completion| matches!(completion.outcome, Outcome::Done { .. })), "{completions:?}");
     assert_eq!(completions.iter().map(|completion| completion.operation).collect::<Vec<_>>(), submitted);
 
-    pipeline.submit(Access::Read, count(), deadline);
-    let last = finish(&mut pipeline, 1).remove(0);
+    driver.submit(Access::Read, count(), deadline);
+    let last = finish(&mut driver, 1).remove(0);
     let (keys, revision) = counted(last.outcome);
     assert_eq!((keys, revision), (1000, 1000), "a put done twice has two revisions");
-    pipeline.close(deadline).unwrap();
-    assert_eq!(pipeline.connections(), 0);
+    driver.close(deadline).unwrap();
+    assert_eq!(driver.connections(), 0);
 }
 
 #[test]
 fn threads_share_a_client() {
     let alone = Alone::start();
-    let options = PipelineOptions { sessions: 2, ..PipelineOptions::default() };
+    let options = DriverOptions { sessions: 2, ..DriverOptions::default() };
     let client = PipelinedClient::start(std::slice::from_ref(&alone.address), options).unwrap();
     std::thread::scope(|scope| {
         for thread in 0..4 {
@@ -148,7 +148,7 @@ fn threads_share_a_client() {
 fn dropping_a_client_ends_all_waiting_calls() {
     // No server listens there: the port was free a moment ago.
     let nobody = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
-    let client = PipelinedClient::start(&[nobody], PipelineOptions::default()).unwrap();
+    let client = PipelinedClient::start(&[nobody], DriverOptions::default()).unwrap();
     let pending = client.submit(Access::Write, put(1), TIMEOUT);
     drop(client);
     assert!(matches!(pending.wait().unwrap(), Outcome::NotDone { .. }));
@@ -167,10 +167,10 @@ fn an_unresolvable_name_does_not_affect_other_addresses() {
 #[test]
 fn a_turn_ends_on_time() {
     let alone = Alone::start();
-    let mut pipeline = Pipeline::new(std::slice::from_ref(&alone.address), PipelineOptions::default()).unwrap();
-    let until = pipeline.now() + Span::micros(300);
-    pipeline.turn(Some(until)).unwrap();
-    assert!(pipeline.now() >= until, "not before it");
+    let mut driver = Driver::new(std::slice::from_ref(&alone.address), DriverOptions::default()).unwrap();
+    let until = driver.now() + Span::micros(300);
+    driver.turn(Some(until)).unwrap();
+    assert!(driver.now() >= until, "not before it");
     // No upper limit is checked, because it may end late on a busy machine.
-    pipeline.turn(Some(until)).unwrap();
+    driver.turn(Some(until)).unwrap();
 }

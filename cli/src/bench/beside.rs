@@ -3,7 +3,7 @@
 use super::report::histogram;
 use crate::exit::{Exit, Failure};
 use hdrhistogram::Histogram;
-use iosdb_client::{Completion, Pipeline, PipelineOptions, Watched};
+use iosdb_client::driver::{Completion, Driver, DriverOptions, WatchEvent};
 use iosdb_core::{
     client::{Ask, ClientOptions, OperationId, Outcome},
     ids::{LeaseId, Revision},
@@ -61,13 +61,13 @@ pub struct Client {
 impl Client {
     /// Returns when all watches and leases exist.
     pub fn start(beside: Beside, endpoints: &[String], client: &ClientOptions) -> Result<Self, Failure> {
-        let options = PipelineOptions { sessions: CONNECTIONS, connections: CONNECTIONS, client: client.clone() };
-        let pipeline = Pipeline::new(endpoints, options).map_err(|error| Failure::system("make a client", error))?;
+        let options = DriverOptions { sessions: CONNECTIONS, connections: CONNECTIONS, client: client.clone() };
+        let driver = Driver::new(endpoints, options).map_err(|error| Failure::system("make a client", error))?;
         let stop = Arc::new(AtomicBool::new(false));
         let (ready, is_ready) = channel();
         let stopped = stop.clone();
         #[expect(clippy::disallowed_methods, reason = "it must not wait for the load generator")]
-        let thread = thread::spawn(move || Holder::new(beside, pipeline).run(&ready, &stopped));
+        let thread = thread::spawn(move || Holder::new(beside, driver).run(&ready, &stopped));
         let client = Self { thread, stop };
         match is_ready.recv() {
             Ok(()) => Ok(client),
@@ -93,7 +93,7 @@ struct Write {
 
 struct Holder {
     beside: Beside,
-    pipeline: Pipeline,
+    driver: Driver,
     begin: Time,
     /// Answered writes of the watched key, by revision.
     writes: BTreeMap<Revision, Write>,
@@ -113,21 +113,21 @@ fn lease(number: u32) -> LeaseId {
 }
 
 impl Holder {
-    fn new(beside: Beside, mut pipeline: Pipeline) -> Self {
-        let begin = pipeline.now();
+    fn new(beside: Beside, mut driver: Driver) -> Self {
+        let begin = driver.now();
         let (writes, early, writing) = (BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
-        Self { beside, pipeline, begin, writes, early, writing, lateness: histogram() }
+        Self { beside, driver, begin, writes, early, writing, lateness: histogram() }
     }
 
     fn run(mut self, ready: &Sender<()>, stop: &AtomicBool) -> Result<Happened, Failure> {
         self.open_watches()?;
         self.grant_leases()?;
-        self.begin = self.pipeline.now();
+        self.begin = self.driver.now();
         // The receiver waits for this.
         let _ = ready.send(());
         let (mut refresh_at, mut write_at) = (self.begin + REFRESH, self.begin);
         while !stop.load(Ordering::Relaxed) {
-            let now = self.pipeline.now();
+            let now = self.driver.now();
             if now >= refresh_at {
                 refresh_at = now + REFRESH;
                 self.refresh(now);
@@ -142,8 +142,8 @@ impl Holder {
             let limit = if self.beside.watched_rate.is_some() { write_at } else { refresh_at };
             self.turn(limit.min(now + Span::millis(100)))?;
         }
-        let end = self.pipeline.now() + Span::secs(2);
-        while self.missing() > 0 && self.pipeline.now() < end {
+        let end = self.driver.now() + Span::secs(2);
+        while self.missing() > 0 && self.driver.now() < end {
             self.turn(end)?;
         }
         let Beside { watches, leases, .. } = self.beside;
@@ -151,15 +151,15 @@ impl Holder {
     }
 
     fn submit(&mut self, operations: &[Operation<'_>]) -> OperationId {
-        let deadline = self.pipeline.now() + TIMEOUT;
-        self.pipeline.submit(Ask::Write, encode(operations).expect("a small request"), deadline)
+        let deadline = self.driver.now() + TIMEOUT;
+        self.driver.submit(Ask::Write, encode(operations).expect("a small request"), deadline)
     }
 
     /// Handles what arrives until `limit` at the latest.
     fn turn(&mut self, limit: Time) -> Result<(), Failure> {
-        self.pipeline.turn(Some(limit)).map_err(|error| Failure::system("wait for events", error))?;
-        let now = self.pipeline.now();
-        for Completion { operation, outcome, at, .. } in self.pipeline.completions().collect::<Vec<_>>() {
+        self.driver.turn(Some(limit)).map_err(|error| Failure::system("wait for events", error))?;
+        let now = self.driver.now();
+        for Completion { operation, outcome, at, .. } in self.driver.completions().collect::<Vec<_>>() {
             if self.writing.remove(&operation)
                 && let Outcome::Done { revision, .. } = outcome
             {
@@ -168,13 +168,13 @@ impl Holder {
                 self.writes.insert(revision, Write { answered: at, reported });
             }
         }
-        for watched in self.pipeline.watched().collect::<Vec<_>>() {
-            match watched {
-                Watched::Events { watch, payload, .. } => {
-                    self.pipeline.consumed(watch, payload.len());
+        for event in self.driver.watch_events().collect::<Vec<_>>() {
+            match event {
+                WatchEvent::Events { watch, payload, .. } => {
+                    self.driver.consumed(watch, payload.len());
                     List::<Event<'_>>::new(&payload).items().for_each(|event| self.reported(event.revision, now));
                 }
-                Watched::Ended { why, .. } => {
+                WatchEvent::Ended { why, .. } => {
                     return Err(Failure::new(Exit::Error, format!("a watch has ended: {why}")));
                 }
             }
@@ -201,13 +201,14 @@ impl Holder {
         let revision = self.execute(1, |_| vec![Operation::put(b"bench-watched/begin", b"")])?;
         for number in 0..self.beside.watches {
             let key = key("watched", if self.beside.watched_rate.is_some() { 0 } else { number });
-            self.pipeline.watch(Watch::new(Keys::One(&key)).to_bytes(), revision.next());
+            self.driver.watch(Watch::new(Keys::One(&key)).to_bytes(), revision.next());
         }
         let mut open = 0;
         while open < self.beside.watches {
-            let limit = self.pipeline.now() + TIMEOUT;
-            self.pipeline.turn(Some(limit)).map_err(|error| Failure::system("open watches", error))?;
-            open += self.pipeline.watched().filter(|watched| matches!(watched, Watched::Events { .. })).count() as u32;
+            let limit = self.driver.now() + TIMEOUT;
+            self.driver.turn(Some(limit)).map_err(|error| Failure::system("open watches", error))?;
+            open +=
+                self.driver.watch_events().filter(|event| matches!(event, WatchEvent::Events { .. })).count() as u32;
         }
         Ok(())
     }
@@ -243,9 +244,9 @@ impl Holder {
                 self.submit(&request(sent));
                 sent += 1;
             }
-            let limit = self.pipeline.now() + TIMEOUT;
-            self.pipeline.turn(Some(limit)).map_err(|error| Failure::system("wait for answers", error))?;
-            for Completion { outcome, .. } in self.pipeline.completions() {
+            let limit = self.driver.now() + TIMEOUT;
+            self.driver.turn(Some(limit)).map_err(|error| Failure::system("wait for answers", error))?;
+            for Completion { outcome, .. } in self.driver.completions() {
                 ended += 1;
                 match outcome {
                     Outcome::Done { revision, .. } => last = last.max(revision),

@@ -19,7 +19,7 @@ use super::{
 };
 use crate::exit::{Exit, Failure};
 use bytes::Bytes;
-use iosdb_client::{Completion, Pipeline, PipelineOptions};
+use iosdb_client::driver::{Completion, Driver, DriverOptions};
 use iosdb_core::{
     client::{Ask, ClientOptions, OperationId, Outcome},
     message::ReadMode,
@@ -71,10 +71,10 @@ pub fn run(
     on_progress: OnProgress<'_>,
 ) -> Result<Measurement, Failure> {
     let mut requests = RequestGenerator::new(&plan.workload);
-    let pipeline = prepare(plan, &mut requests)?;
-    let mut generator = Generator::new(plan, pipeline, requests, servers, csv_files);
+    let driver = prepare(plan, &mut requests)?;
+    let mut generator = Generator::new(plan, driver, requests, servers, csv_files);
     generator.run(on_progress)?;
-    close_sessions(generator.pipeline);
+    close_sessions(generator.driver);
     Ok(generator.measured)
 }
 
@@ -82,36 +82,36 @@ pub fn run(
 ///
 /// A client that only reads stays with its first member, which is random, as long as that member serves its reads. With
 /// its first write it would switch to the leader. So for a workload without writes, a separate client writes the keys.
-fn prepare(plan: &Plan, requests: &mut RequestGenerator) -> Result<Pipeline, Failure> {
+fn prepare(plan: &Plan, requests: &mut RequestGenerator) -> Result<Driver, Failure> {
     let sessions = u64::from(plan.sessions().0);
-    let mut pipeline = pipeline(plan)?;
+    let mut driver = driver(plan)?;
     let keys = plan.workload.keys;
     match plan.workload.reads {
-        0 => run_requests(plan, &mut pipeline, sessions, |number| (Ask::Write, requests.put(number % keys)))?,
+        0 => run_requests(plan, &mut driver, sessions, |number| (Ask::Write, requests.put(number % keys)))?,
         100 => {
-            run_requests(plan, &mut pipeline, keys, |number| (Ask::Write, requests.put(number)))?;
-            close_sessions(pipeline);
-            pipeline = self::pipeline(plan)?;
-            run_requests(plan, &mut pipeline, sessions, |_| (Ask::Read(plan.read), requests.next_request().1))?;
+            run_requests(plan, &mut driver, keys, |number| (Ask::Write, requests.put(number)))?;
+            close_sessions(driver);
+            driver = self::driver(plan)?;
+            run_requests(plan, &mut driver, sessions, |_| (Ask::Read(plan.read), requests.next_request().1))?;
         }
         _ => {
             let puts = keys.max(sessions);
-            run_requests(plan, &mut pipeline, puts, |number| (Ask::Write, requests.put(number % keys)))?;
+            run_requests(plan, &mut driver, puts, |number| (Ask::Write, requests.put(number % keys)))?;
         }
     }
-    Ok(pipeline)
+    Ok(driver)
 }
 
-fn pipeline(plan: &Plan) -> Result<Pipeline, Failure> {
+fn driver(plan: &Plan) -> Result<Driver, Failure> {
     let (sessions, connections) = plan.sessions();
     let client = plan.client.clone();
-    let options = PipelineOptions { sessions: sessions as usize, connections: connections as usize, client };
-    Pipeline::new(&plan.endpoints, options).map_err(|error| Failure::system("make a client", error))
+    let options = DriverOptions { sessions: sessions as usize, connections: connections as usize, client };
+    Driver::new(&plan.endpoints, options).map_err(|error| Failure::system("make a client", error))
 }
 
-fn close_sessions(mut pipeline: Pipeline) {
-    let deadline = pipeline.now() + CLOSE_TIMEOUT;
-    if let Err(error) = pipeline.close(deadline) {
+fn close_sessions(mut driver: Driver) {
+    let deadline = driver.now() + CLOSE_TIMEOUT;
+    if let Err(error) = driver.close(deadline) {
         tracing::debug!(%error, "the sessions were not closed");
     }
 }
@@ -119,7 +119,7 @@ fn close_sessions(mut pipeline: Pipeline) {
 /// Sends `count` requests, all of which must succeed.
 fn run_requests(
     plan: &Plan,
-    pipeline: &mut Pipeline,
+    driver: &mut Driver,
     count: u64,
     mut request: impl FnMut(u64) -> (Ask, Bytes),
 ) -> Result<(), Failure> {
@@ -127,13 +127,13 @@ fn run_requests(
     let (mut submitted, mut ended) = (0, 0);
     while ended < count {
         while submitted < count && submitted - ended < at_once {
-            let deadline = pipeline.now() + plan.timeout;
+            let deadline = driver.now() + plan.timeout;
             let (ask, payload) = request(submitted);
-            pipeline.submit(ask, payload, deadline);
+            driver.submit(ask, payload, deadline);
             submitted += 1;
         }
-        pipeline.turn(None).map_err(poll_failed)?;
-        let failure = pipeline.completions().fold(None, |failure, completion| {
+        driver.turn(None).map_err(poll_failed)?;
+        let failure = driver.completions().fold(None, |failure, completion| {
             ended += 1;
             match completion.outcome {
                 Outcome::Done { .. } => failure,
@@ -142,8 +142,8 @@ fn run_requests(
             }
         });
         if let Some(mut failure) = failure {
-            for (address, trouble) in pipeline.troubles() {
-                failure.message.push_str(&format!("; {address}: {trouble}"));
+            for (address, error) in driver.connection_errors() {
+                failure.message.push_str(&format!("; {address}: {error}"));
             }
             return Err(failure);
         }
@@ -153,14 +153,14 @@ fn run_requests(
 
 struct Generator<'a> {
     plan: &'a Plan,
-    pipeline: Pipeline,
+    driver: Driver,
     requests: RequestGenerator,
     servers: &'a Servers,
     csv_files: Option<&'a mut CsvFiles>,
     schedule: Schedule,
     pending: PendingRequests,
     phase: Phase,
-    /// Added to a time of the pipeline's clock, it gives nanoseconds since 1970.
+    /// Added to a time of the driver's clock, it gives nanoseconds since 1970.
     unix_offset: u64,
     /// The number of sent requests that were due in the window.
     due: u64,
@@ -185,15 +185,15 @@ enum Phase {
 impl<'a> Generator<'a> {
     fn new(
         plan: &'a Plan,
-        mut pipeline: Pipeline,
+        mut driver: Driver,
         requests: RequestGenerator,
         servers: &'a Servers,
         csv_files: Option<&'a mut CsvFiles>,
     ) -> Self {
-        let begin = pipeline.now();
+        let begin = driver.now();
         Self {
             plan,
-            pipeline,
+            driver,
             requests,
             servers,
             csv_files,
@@ -210,7 +210,7 @@ impl<'a> Generator<'a> {
         let mut ended = Vec::new();
         let mut progress_at = Time::ZERO;
         loop {
-            let now = self.pipeline.now();
+            let now = self.driver.now();
             self.change_phase(now);
             while let Some(due) = self.next_due().filter(|due| *due <= now) {
                 self.begin(due, now);
@@ -224,8 +224,8 @@ impl<'a> Generator<'a> {
                 on_progress(done, all);
             }
             let limit = [self.next_due(), self.phase_ends(), Some(progress_at)].into_iter().flatten().min();
-            self.pipeline.turn(limit).map_err(poll_failed)?;
-            ended.extend(self.pipeline.completions());
+            self.driver.turn(limit).map_err(poll_failed)?;
+            ended.extend(self.driver.completions());
             for completion in ended.drain(..) {
                 self.ended(completion)?;
             }
@@ -279,7 +279,7 @@ impl<'a> Generator<'a> {
         self.schedule.begin();
         let (read, request) = self.requests.next_request();
         let ask = if read { Ask::Read(self.plan.read) } else { Ask::Write };
-        let operation = self.pipeline.submit(ask, request, now + self.plan.timeout);
+        let operation = self.driver.submit(ask, request, now + self.plan.timeout);
         let number = match self.phase {
             Phase::Measuring { since, .. } if due >= since => {
                 self.due += 1;

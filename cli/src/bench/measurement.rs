@@ -2,7 +2,7 @@
 
 use super::{cpu::CpuTime, report::histogram};
 use hdrhistogram::Histogram;
-use iosdb_client::Completion;
+use iosdb_client::driver::Completion;
 use iosdb_core::{client::Outcome, time::Span};
 
 /// The measured requests of one run. Only successful requests count for latency and throughput.

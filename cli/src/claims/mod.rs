@@ -16,7 +16,7 @@ use crate::{
     signals,
 };
 use arguments::{ClaimCommand, Run};
-use iosdb_client::{PipelineOptions, PipelinedClient};
+use iosdb_client::{PipelinedClient, driver::DriverOptions};
 use iosdb_core::time::Span;
 use iosdb_gateway::backup::utc;
 use iosdb_net::clock::{Clock, unix_ns, until};
@@ -81,7 +81,7 @@ fn with_client(
 }
 
 fn client(global: &Global) -> Result<PipelinedClient, Failure> {
-    let options = PipelineOptions { client: client_options(global), ..PipelineOptions::default() };
+    let options = DriverOptions { client: client_options(global), ..DriverOptions::default() };
     let endpoints = endpoints(global)?;
     check_ports(&endpoints)?;
     PipelinedClient::start(&endpoints, options).map_err(|error| Failure::system("create a client", error))

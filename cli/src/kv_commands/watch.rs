@@ -9,7 +9,7 @@ use crate::{
     signals,
 };
 use bytes::Bytes;
-use iosdb_client::Watched;
+use iosdb_client::driver::WatchEvent;
 use iosdb_core::{client::WatchEnd, ids::Revision, message::Refusal, service::Access, time::Span};
 use iosdb_store::{Event, Keys, List, Operation, Pair, Watch, request::encode};
 use serde_json::{Map, Value};
@@ -87,9 +87,9 @@ fn begin(connection: &mut Connection, watch: Watch<'_>, from: Revision) {
 /// Waits for encoded events. There are none after the timeout, or if the client's waker was used.
 fn next(connection: &mut Connection, timeout: Option<Span>) -> Result<Result<Bytes, Refusal>, Failure> {
     Ok(match connection.client.watched(timeout).map_err(|error| Failure::system("wait for events", error))? {
-        Some(Watched::Events { payload, .. }) => Ok(payload),
-        Some(Watched::Ended { why: WatchEnd::Refused(refusal), .. }) => Err(refusal),
-        Some(Watched::Ended { why: WatchEnd::Closed, .. }) => unreachable!("the client is open"),
+        Some(WatchEvent::Events { payload, .. }) => Ok(payload),
+        Some(WatchEvent::Ended { why: WatchEnd::Refused(refusal), .. }) => Err(refusal),
+        Some(WatchEvent::Ended { why: WatchEnd::Closed, .. }) => unreachable!("the client is open"),
         None => {
             // A watch waits for ever for its own cluster. A read shows whether that answers at other addresses.
             if connection.client.seems_replaced()

@@ -1,6 +1,6 @@
 //! The changes of keys, as an iterator for Rust programs.
 
-use super::{PendingWatch, StoreError, Value, Watched};
+use super::{PendingWatch, StoreError, Value, WatchEvent};
 use bytes::Bytes;
 use iosdb_core::{
     client::{WatchEnd, WhyNotDone},
@@ -46,11 +46,11 @@ impl Changes {
 
     fn receive(&mut self) -> Result<(), StoreError> {
         match self.watch.wait().map_err(StoreError::Ended)? {
-            Watched::Events { payload, .. } => self.take(&payload).ok_or(StoreError::UnexpectedReply),
-            Watched::Ended { why: WatchEnd::Refused(refusal), .. } => {
+            WatchEvent::Events { payload, .. } => self.take(&payload).ok_or(StoreError::UnexpectedReply),
+            WatchEvent::Ended { why: WatchEnd::Refused(refusal), .. } => {
                 Err(StoreError::NotDone(WhyNotDone::Refused(refusal)))
             }
-            Watched::Ended { why: WatchEnd::Closed, .. } => {
+            WatchEvent::Ended { why: WatchEnd::Closed, .. } => {
                 Err(StoreError::Ended(io::Error::new(io::ErrorKind::BrokenPipe, "the client has ended")))
             }
         }

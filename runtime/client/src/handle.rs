@@ -1,7 +1,7 @@
-//! A thread-safe client: a pipeline on a thread of its own.
+//! A thread-safe client: a driver on a thread of its own.
 
 use super::{
-    Pipeline, PipelineOptions, Watched,
+    Driver, DriverOptions, WatchEvent,
     recipes::{Recipes, Tell},
 };
 use bytes::Bytes;
@@ -69,7 +69,7 @@ struct Submission {
 
 /// A request about a watch, with the number of that watch.
 enum WatchRequest {
-    Begin { number: u64, payload: Bytes, from: Revision, events: Sender<Watched> },
+    Begin { number: u64, payload: Bytes, from: Revision, events: Sender<WatchEvent> },
     Consumed { number: u64, bytes: usize },
     End { number: u64 },
 }
@@ -103,14 +103,14 @@ impl fmt::Debug for RunningRecipe {
 pub struct PendingWatch {
     shared: Arc<Shared>,
     number: u64,
-    events: Receiver<Watched>,
+    events: Receiver<WatchEvent>,
 }
 
 impl PendingWatch {
     /// Blocks until the next report. Returns an error if the client has ended.
-    pub fn wait(&mut self) -> io::Result<Watched> {
+    pub fn wait(&mut self) -> io::Result<WatchEvent> {
         let watched = self.events.recv().map_err(|_| client_ended())?;
-        if let Watched::Events { payload, .. } = &watched {
+        if let WatchEvent::Events { payload, .. } = &watched {
             let (number, bytes) = (self.number, payload.len());
             self.shared.ask(|queue| queue.watch_requests.push(WatchRequest::Consumed { number, bytes }));
         }
@@ -150,13 +150,12 @@ impl fmt::Debug for PipelinedClient {
 }
 
 impl PipelinedClient {
-    /// Starts the client's thread. For the arguments, see [`Pipeline::new`].
-    pub fn start(addresses: &[String], options: PipelineOptions) -> io::Result<Self> {
-        let pipeline = Pipeline::new(addresses, options)?;
-        let shared =
-            Arc::new(Shared { waker: pipeline.waker(), queue: Mutex::default(), seems_replaced: false.into() });
+    /// Starts the client's thread. For the arguments, see [`Driver::new`].
+    pub fn start(addresses: &[String], options: DriverOptions) -> io::Result<Self> {
+        let driver = Driver::new(addresses, options)?;
+        let shared = Arc::new(Shared { waker: driver.waker(), queue: Mutex::default(), seems_replaced: false.into() });
         let served = shared.clone();
-        let thread = std::thread::Builder::new().name("client".to_owned()).spawn(move || serve(pipeline, &served))?;
+        let thread = std::thread::Builder::new().name("client".to_owned()).spawn(move || serve(driver, &served))?;
         Ok(Self { shared, thread: Some(thread) })
     }
 
@@ -235,7 +234,7 @@ impl PipelinedClient {
         if is_open { Ok(RunningRecipe { shared: self.shared.clone(), number }) } else { Err(client_ended()) }
     }
 
-    /// Whether another cluster seems to have replaced that of this client: see [`Pipeline::seems_replaced`].
+    /// Whether another cluster seems to have replaced that of this client: see [`Driver::seems_replaced`].
     pub fn seems_replaced(&self) -> bool {
         self.shared.seems_replaced.load(Ordering::Relaxed)
     }
@@ -308,68 +307,68 @@ impl Drop for EndGuard<'_> {
 #[derive(Default)]
 struct Watches {
     by_number: BTreeMap<u64, WatchId>,
-    events: BTreeMap<WatchId, Sender<Watched>>,
+    events: BTreeMap<WatchId, Sender<WatchEvent>>,
 }
 
 impl Watches {
-    fn handle(&mut self, pipeline: &mut Pipeline, request: WatchRequest) {
+    fn handle(&mut self, driver: &mut Driver, request: WatchRequest) {
         match request {
             WatchRequest::Begin { number, payload, from, events } => {
-                let watch = pipeline.watch(payload, from);
+                let watch = driver.watch(payload, from);
                 self.by_number.insert(number, watch);
                 self.events.insert(watch, events);
             }
             WatchRequest::Consumed { number, bytes } => {
                 if let Some(watch) = self.by_number.get(&number) {
-                    pipeline.consumed(*watch, bytes);
+                    driver.consumed(*watch, bytes);
                 }
             }
             WatchRequest::End { number } => {
                 if let Some(watch) = self.by_number.remove(&number) {
                     self.events.remove(&watch);
-                    pipeline.unwatch(watch);
+                    driver.unwatch(watch);
                 }
             }
         }
     }
 
-    fn deliver(&self, pipeline: &mut Pipeline, recipes: &mut Recipes) {
-        let arrived: Vec<Watched> = pipeline.watched().collect();
+    fn deliver(&self, driver: &mut Driver, recipes: &mut Recipes) {
+        let arrived: Vec<WatchEvent> = driver.watch_events().collect();
         for watched in arrived {
-            let (Watched::Events { watch, .. } | Watched::Ended { watch, .. }) = &watched;
+            let (WatchEvent::Events { watch, .. } | WatchEvent::Ended { watch, .. }) = &watched;
             match self.events.get(watch) {
                 // The receiver is dropped just before the request that ends the watch.
                 Some(events) => drop(events.send(watched)),
-                None => recipes.watched(pipeline, watched),
+                None => recipes.watched(driver, watched),
             }
         }
     }
 }
 
 /// The main function of the client's thread.
-fn serve(mut pipeline: Pipeline, shared: &Shared) {
+fn serve(mut driver: Driver, shared: &Shared) {
     let _end_guard = EndGuard(shared);
     let (mut waiting, mut watches, mut recipes) = (BTreeMap::new(), Watches::default(), Recipes::default());
     let end = loop {
-        let closing = take_requests(&mut pipeline, shared, &mut waiting, &mut watches, &mut recipes);
+        let closing = take_requests(&mut driver, shared, &mut waiting, &mut watches, &mut recipes);
         if closing.is_some() {
             recipes.release_all();
         }
-        recipes.advance(&mut pipeline);
-        let now = pipeline.now();
+        recipes.advance(&mut driver);
+        let now = driver.now();
         let close_by = closing.filter(|deadline| recipes.are_finished() || *deadline <= now);
         let turned = match close_by {
-            Some(deadline) => pipeline.close(deadline),
-            None => pipeline.turn([closing, recipes.deadline()].into_iter().flatten().min()),
+            Some(deadline) => driver.close(deadline),
+            None => driver.turn([closing, recipes.deadline()].into_iter().flatten().min()),
         };
-        shared.seems_replaced.store(pipeline.seems_replaced(), Ordering::Relaxed);
-        for completion in pipeline.completions() {
+        shared.seems_replaced.store(driver.seems_replaced(), Ordering::Relaxed);
+        for completion in driver.completions() {
             match waiting.remove(&completion.operation) {
                 Some(then) => then(Ok(completion.outcome)),
                 None => recipes.completed(completion.operation, completion.outcome),
             }
         }
-        watches.deliver(&mut pipeline, &mut recipes);
+        watches.deliver(&mut driver, &mut recipes);
         if close_by.is_some() || turned.is_err() {
             break turned;
         }
@@ -384,7 +383,7 @@ fn serve(mut pipeline: Pipeline, shared: &Shared) {
 
 /// Takes what callers have queued since the last call. Returns the deadline by which the client must close, if it must.
 fn take_requests(
-    pipeline: &mut Pipeline,
+    driver: &mut Driver,
     shared: &Shared,
     waiting: &mut BTreeMap<OperationId, Callback>,
     watches: &mut Watches,
@@ -395,7 +394,7 @@ fn take_requests(
         (std::mem::take(&mut queue.submissions), std::mem::take(&mut queue.watch_requests));
     let (recipe_requests, closing) = (std::mem::take(&mut queue.recipe_requests), queue.closing);
     drop(queue);
-    watch_requests.into_iter().for_each(|request| watches.handle(pipeline, request));
+    watch_requests.into_iter().for_each(|request| watches.handle(driver, request));
     for request in recipe_requests {
         match request {
             RecipeRequest::Begin { number, recipe, tell } => recipes.begin(number, recipe, tell),
@@ -403,7 +402,7 @@ fn take_requests(
         }
     }
     for Submission { ask, payload, deadline, then } in submissions {
-        waiting.insert(pipeline.submit(ask, payload, deadline), then);
+        waiting.insert(driver.submit(ask, payload, deadline), then);
     }
     closing
 }

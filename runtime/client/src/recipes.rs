@@ -1,6 +1,6 @@
 //! The recipes that run on a client's thread, such as locks. They share its sessions and connections.
 
-use super::{Pipeline, Watched};
+use super::{Driver, WatchEvent};
 use iosdb_core::{
     client::{OperationId, Outcome, WatchId},
     time::Time,
@@ -14,7 +14,7 @@ pub(super) type Tell = Box<dyn FnMut(Report) + Send>;
 struct Running {
     recipe: Box<dyn Recipe + Send>,
     tell: Tell,
-    /// The pipeline's number of the open watch.
+    /// The driver's number of the open watch.
     watch: Option<WatchId>,
     /// The deadline that is listed in [`Recipes::deadlines`].
     deadline: Option<Time>,
@@ -24,7 +24,7 @@ struct Running {
 #[derive(Default)]
 pub(super) struct Recipes {
     running: BTreeMap<u64, Running>,
-    /// By pending operation of the pipeline: the recipe, and the recipe's own number.
+    /// By pending operation of the driver: the recipe, and the recipe's own number.
     requests: BTreeMap<OperationId, (u64, OperationId)>,
     /// The same for open watches.
     watches: BTreeMap<WatchId, (u64, WatchId)>,
@@ -65,15 +65,15 @@ impl Recipes {
     }
 
     /// A watch has reported something. Those of others are ignored.
-    pub fn watched(&mut self, pipeline: &mut Pipeline, watched: Watched) {
-        let (Watched::Events { watch, .. } | Watched::Ended { watch, .. }) = watched;
+    pub fn watched(&mut self, driver: &mut Driver, watched: WatchEvent) {
+        let (WatchEvent::Events { watch, .. } | WatchEvent::Ended { watch, .. }) = watched;
         let Some((number, own)) = self.watches.get(&watch).copied() else { return };
         match watched {
-            Watched::Events { payload, .. } => {
-                pipeline.consumed(watch, payload.len());
+            WatchEvent::Events { payload, .. } => {
+                driver.consumed(watch, payload.len());
                 self.input(number, RecipeInput::Events { watch: own, payload });
             }
-            Watched::Ended { .. } => {
+            WatchEvent::Ended { .. } => {
                 self.watches.remove(&watch);
                 self.input(number, RecipeInput::WatchEnded { watch: own });
             }
@@ -81,36 +81,36 @@ impl Recipes {
     }
 
     /// Processes all inputs, and wakes the recipes whose deadline has passed.
-    pub fn advance(&mut self, pipeline: &mut Pipeline) {
+    pub fn advance(&mut self, driver: &mut Driver) {
         if self.running.is_empty() {
             return self.inputs.clear();
         }
-        let now = pipeline.now();
+        let now = driver.now();
         let due = self.deadlines.iter().take_while(|(at, _)| *at <= now);
         self.inputs.extend(due.map(|(_, number)| (*number, RecipeInput::Wake)));
         while let Some((number, input)) = self.inputs.pop_front() {
-            self.step(pipeline, number, input);
+            self.step(driver, number, input);
         }
     }
 
-    fn step(&mut self, pipeline: &mut Pipeline, number: u64, input: RecipeInput) {
+    fn step(&mut self, driver: &mut Driver, number: u64, input: RecipeInput) {
         let Some(running) = self.running.get_mut(&number) else { return };
         let (mut out, mut is_finished) = (Vec::new(), false);
-        running.recipe.step(pipeline.now(), input, &mut out);
+        running.recipe.step(driver.now(), input, &mut out);
         for output in out {
             match output {
                 RecipeOutput::Submit { request, ask, payload, deadline } => {
-                    self.requests.insert(pipeline.submit(ask, payload, deadline), (number, request));
+                    self.requests.insert(driver.submit(ask, payload, deadline), (number, request));
                 }
                 RecipeOutput::Watch { watch, payload, from } => {
-                    let own = pipeline.watch(payload, from);
+                    let own = driver.watch(payload, from);
                     running.watch = Some(own);
                     self.watches.insert(own, (number, watch));
                 }
                 RecipeOutput::EndWatch { .. } => {
                     if let Some(watch) = running.watch.take() {
                         self.watches.remove(&watch);
-                        pipeline.unwatch(watch);
+                        driver.unwatch(watch);
                     }
                 }
                 RecipeOutput::Report(report) => {

@@ -1,7 +1,7 @@
 //! Changes the configuration of a running cluster: reads the leader's roster, edits it, asks for the change, and waits
 //! until it is in force. If the leader is to be removed, it hands over first.
 
-use super::one_shot::{AskError, ask_member, find_cluster};
+use crate::driver::one_shot::{AskError, ask_member, find_cluster};
 use iosdb_core::{
     configuration::Change,
     ids::{ClusterId, NodeId},

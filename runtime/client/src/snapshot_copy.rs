@@ -1,6 +1,6 @@
 //! Copies the snapshot of one member, block by block, for a backup.
 
-use super::one_shot::Connection;
+use crate::driver::one_shot::Connection;
 use bytes::Bytes;
 use iosdb_core::{
     ids::{ClusterId, Index},

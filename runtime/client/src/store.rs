@@ -1,7 +1,7 @@
 //! The key-value store for Rust programs: plain keys and values, transactions and leases, and errors that say whether
 //! an operation had no effect or may have had one.
 
-use super::{Changes, Election, Lease, Lock, PipelineOptions, PipelinedClient};
+use super::{Changes, DriverOptions, Election, Lease, Lock, PipelinedClient};
 use bytes::Bytes;
 use iosdb_core::{
     client::{Outcome, WhyNotDone, WhyUnknown},
@@ -136,7 +136,7 @@ impl Store {
     /// single one is enough. It connects with the first call. Each call fails after `timeout`.
     pub fn new<A: ToString>(addresses: &[A], timeout: Span) -> io::Result<Self> {
         let addresses: Vec<String> = addresses.iter().map(ToString::to_string).collect();
-        Ok(Self { client: PipelinedClient::start(&addresses, PipelineOptions::default())?, timeout })
+        Ok(Self { client: PipelinedClient::start(&addresses, DriverOptions::default())?, timeout })
     }
 
     /// Reads a key. Returns `None` if it does not exist.

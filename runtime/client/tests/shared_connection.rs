@@ -1,7 +1,7 @@
 //! Tests of two client sessions on one connection to a scripted node that answers only one of them.
 
 use bytes::Bytes;
-use iosdb_client::{Pipeline, PipelineOptions};
+use iosdb_client::driver::{Driver, DriverOptions};
 use iosdb_core::{
     client::{ClientOptions, Outcome},
     ids::{ClusterId, Index, NodeId, Revision, SessionId},
@@ -63,37 +63,37 @@ impl Peer {
         match request {
             ClientRequest::Members { tag } => {
                 let cluster = Some(ClusterFacts { id: self.cluster, members: 1, quorum: 1 });
-                self.say(&ClientResponse::Members { tag, node: NodeId(0), cluster, members: BTreeMap::new() });
+                self.send(&ClientResponse::Members { tag, node: NodeId(0), cluster, members: BTreeMap::new() });
             }
             ClientRequest::Register { tag } => {
                 let session = SessionId { index: Index(tag), position: 0 };
-                self.say(&ClientResponse::Registered { tag, session, ttl: Span::secs(60) });
+                self.send(&ClientResponse::Registered { tag, session, ttl: Span::secs(60) });
             }
             ClientRequest::Write { session, .. } => self.writes.push((session, request)),
             _ => {}
         }
     }
 
-    fn say(&mut self, response: &ClientResponse) {
+    fn send(&mut self, response: &ClientResponse) {
         let chunks = Encoder::default().encode(response).unwrap().concat();
         self.socket.write_all(&chunks).unwrap();
     }
 
     /// Answers the first pending write of this session.
     fn answer(&mut self, of: SessionId) {
-        let place = self.writes.iter().position(|(session, _)| *session == of).expect("it has come");
-        let (session, ClientRequest::Write { sequence, .. }) = self.writes.remove(place) else { unreachable!() };
-        self.say(&ClientResponse::Written { session, sequence, revision: Revision(1), payload: Bytes::new() });
+        let index = self.writes.iter().position(|(session, _)| *session == of).expect("it has come");
+        let (session, ClientRequest::Write { sequence, .. }) = self.writes.remove(index) else { unreachable!() };
+        self.send(&ClientResponse::Written { session, sequence, revision: Revision(1), payload: Bytes::new() });
     }
 }
 
 /// Runs the client and the node until the condition holds.
-fn until(pipeline: &mut Pipeline, node: &mut Node, mut is_so: impl FnMut(&mut Pipeline, &mut Node) -> bool) {
-    let patience = pipeline.now() + Span::secs(30);
-    while !is_so(pipeline, node) {
-        assert!(pipeline.now() < patience, "it did not happen");
-        let limit = pipeline.now() + Span::millis(2);
-        pipeline.turn(Some(limit)).unwrap();
+fn until(driver: &mut Driver, node: &mut Node, mut condition: impl FnMut(&mut Driver, &mut Node) -> bool) {
+    let deadline = driver.now() + Span::secs(30);
+    while !condition(driver, node) {
+        assert!(driver.now() < deadline, "it did not happen");
+        let limit = driver.now() + Span::millis(2);
+        driver.turn(Some(limit)).unwrap();
         node.turn();
     }
 }
@@ -103,43 +103,43 @@ fn a_lane_ignores_messages_from_a_connection_that_it_has_left() {
     let mut node = Node::new();
     let address = node.listener.local_addr().unwrap().to_string();
     let client = ClientOptions { try_timeout: Span::millis(100), ..ClientOptions::default() };
-    let options = PipelineOptions { sessions: 2, connections: 1, client };
-    let mut pipeline = Pipeline::new(&[address], options).unwrap();
-    let deadline = pipeline.now() + Span::secs(30);
-    let submit = |pipeline: &mut Pipeline| pipeline.submit(Access::Write, Bytes::from_static(b"w"), deadline);
-    let operations = [submit(&mut pipeline), submit(&mut pipeline)];
-    until(&mut pipeline, &mut node, |_, node| node.peers.first().is_some_and(|peer| peer.writes.len() == 2));
+    let options = DriverOptions { sessions: 2, connections: 1, client };
+    let mut driver = Driver::new(&[address], options).unwrap();
+    let deadline = driver.now() + Span::secs(30);
+    let submit = |driver: &mut Driver| driver.submit(Access::Write, Bytes::from_static(b"w"), deadline);
+    let operations = [submit(&mut driver), submit(&mut driver)];
+    until(&mut driver, &mut node, |_, node| node.peers.first().is_some_and(|peer| peer.writes.len() == 2));
     assert_eq!(node.peers.len(), 1, "both lanes share a connection");
     let [(ignored, _), (served, _)] = node.peers[0].writes[..] else { unreachable!() };
     node.peers[0].answer(served);
     let mut left = operations.to_vec();
-    until(&mut pipeline, &mut node, |pipeline, _| {
-        pipeline.completions().for_each(|ended| left.retain(|operation| *operation != ended.operation));
+    until(&mut driver, &mut node, |driver, _| {
+        driver.completions().for_each(|ended| left.retain(|operation| *operation != ended.operation));
         left.len() == 1
     });
 
     // One lane gets a response now and then; the other gets none, and leaves the connection. It must not return to it.
-    until(&mut pipeline, &mut node, |_, node| {
-        node.peers[0].say(&ClientResponse::Done { tag: served.index.0 });
+    until(&mut driver, &mut node, |_, node| {
+        node.peers[0].send(&ClientResponse::Done { tag: served.index.0 });
         node.peers.len() == 2 && node.peers[1].writes.iter().any(|(session, _)| *session == ignored)
     });
-    assert_eq!(pipeline.connections(), 2, "the other lane has kept the first connection");
+    assert_eq!(driver.connections(), 2, "the other lane has kept the first connection");
 
     // This refusal belongs to the attempt that was lost on the old connection. If it were taken as an answer to the
     // current attempt, the operation would end.
     let (session, ClientRequest::Write { sequence, .. }) = node.peers[1].writes[0].clone() else { unreachable!() };
     let (request, refusal) = (RequestKey::Write(session, sequence), Refusal::Invalid("made up".to_owned()));
-    node.peers[0].say(&ClientResponse::Refused { request, refusal });
+    node.peers[0].send(&ClientResponse::Refused { request, refusal });
     for _ in 0..20 {
-        let limit = pipeline.now() + Span::millis(2);
-        pipeline.turn(Some(limit)).unwrap();
-        assert_eq!(pipeline.completions().next(), None);
+        let limit = driver.now() + Span::millis(2);
+        driver.turn(Some(limit)).unwrap();
+        assert_eq!(driver.completions().next(), None);
     }
 
     node.peers[1].answer(ignored);
     let mut outcome = None;
-    until(&mut pipeline, &mut node, |pipeline, _| {
-        outcome = pipeline.completions().next();
+    until(&mut driver, &mut node, |driver, _| {
+        outcome = driver.completions().next();
         outcome.is_some()
     });
     let outcome = outcome.unwrap();
@@ -151,17 +151,17 @@ fn a_lane_ignores_messages_from_a_connection_that_it_has_left() {
 fn an_announcement_reaches_every_lane_on_the_connection() {
     let (mut old, mut new) = (Node::new(), Node::new());
     let address = |node: &Node| node.listener.local_addr().unwrap().to_string();
-    let options = PipelineOptions { sessions: 2, connections: 1, client: ClientOptions::default() };
-    let mut pipeline = Pipeline::new(&[address(&old)], options).unwrap();
-    let deadline = pipeline.now() + Span::secs(30);
-    (0..2).for_each(|_| _ = pipeline.submit(Access::Write, Bytes::from_static(b"w"), deadline));
-    let has_both = |_: &mut Pipeline, node: &mut Node| node.peers.iter().flat_map(|peer| &peer.writes).count() >= 2;
-    until(&mut pipeline, &mut old, has_both);
+    let options = DriverOptions { sessions: 2, connections: 1, client: ClientOptions::default() };
+    let mut driver = Driver::new(&[address(&old)], options).unwrap();
+    let deadline = driver.now() + Span::secs(30);
+    (0..2).for_each(|_| _ = driver.submit(Access::Write, Bytes::from_static(b"w"), deadline));
+    let has_both = |_: &mut Driver, node: &mut Node| node.peers.iter().flat_map(|peer| &peer.writes).count() >= 2;
+    until(&mut driver, &mut old, has_both);
 
     let members = BTreeMap::from([(NodeId(1), address(&new))]);
-    old.peers[0].say(&ClientResponse::Members { tag: ANNOUNCEMENT, node: NodeId(0), cluster: None, members });
+    old.peers[0].send(&ClientResponse::Members { tag: ANNOUNCEMENT, node: NodeId(0), cluster: None, members });
     drop(old);
-    until(&mut pipeline, &mut new, |_, node| {
+    until(&mut driver, &mut new, |_, node| {
         let sessions = node.peers.iter().flat_map(|peer| &peer.writes).map(|(session, _)| session);
         sessions.collect::<BTreeSet<_>>().len() == 2
     });
@@ -171,22 +171,22 @@ fn an_announcement_reaches_every_lane_on_the_connection() {
 fn all_lanes_stay_with_the_cluster_that_one_of_them_has_found() {
     let mut node = Node::new();
     let address = node.listener.local_addr().unwrap().to_string();
-    let options = PipelineOptions { sessions: 2, connections: 2, client: ClientOptions::default() };
-    let mut pipeline = Pipeline::new(&[address], options).unwrap();
-    let submit = |pipeline: &mut Pipeline, timeout| {
-        let deadline = pipeline.now() + timeout;
-        pipeline.submit(Access::Write, Bytes::from_static(b"w"), deadline)
+    let options = DriverOptions { sessions: 2, connections: 2, client: ClientOptions::default() };
+    let mut driver = Driver::new(&[address], options).unwrap();
+    let submit = |driver: &mut Driver, timeout| {
+        let deadline = driver.now() + timeout;
+        driver.submit(Access::Write, Bytes::from_static(b"w"), deadline)
     };
-    submit(&mut pipeline, Span::secs(30));
-    until(&mut pipeline, &mut node, |_, node| node.peers.first().is_some_and(|peer| peer.writes.len() == 1));
+    submit(&mut driver, Span::secs(30));
+    until(&mut driver, &mut node, |_, node| node.peers.first().is_some_and(|peer| peer.writes.len() == 1));
 
     // Another cluster takes the address of the node before the second lane has connected.
     node.cluster = ClusterId(2);
     node.peers.clear();
-    let second = submit(&mut pipeline, Span::millis(200));
+    let second = submit(&mut driver, Span::millis(200));
     let mut outcome = None;
-    until(&mut pipeline, &mut node, |pipeline, _| {
-        outcome = pipeline.completions().find(|ended| ended.operation == second);
+    until(&mut driver, &mut node, |driver, _| {
+        outcome = driver.completions().find(|ended| ended.operation == second);
         outcome.is_some()
     });
     let Outcome::NotDone { why } = outcome.unwrap().outcome else { panic!("it was sent") };

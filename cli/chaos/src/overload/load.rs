@@ -4,7 +4,7 @@ use iosdb::{
     bench::{measurement::Measurement, schedule::Schedule},
     exit::{Exit, Failure},
 };
-use iosdb_client::{Completion, Pipeline, PipelineOptions};
+use iosdb_client::driver::{Completion, Driver, DriverOptions};
 use iosdb_core::{
     client::{Ask, ClientOptions, OperationId, Outcome, WhyUnknown},
     time::{Span, Time},
@@ -41,7 +41,7 @@ struct Outcomes {
 }
 
 pub struct Writers {
-    pipeline: Pipeline,
+    driver: Driver,
     value: Vec<u8>,
     /// The number of the next write.
     next: u64,
@@ -50,14 +50,14 @@ pub struct Writers {
 
 impl Writers {
     pub fn new(endpoints: &[String], client: ClientOptions, value_size: usize) -> Result<Self, Failure> {
-        let options = PipelineOptions { sessions: SESSIONS, connections: CONNECTIONS, client };
-        let pipeline = Pipeline::new(endpoints, options).map_err(|error| Failure::system("make a client", error))?;
-        Ok(Self { pipeline, value: vec![b'x'; value_size], next: 0, outcomes: Outcomes::default() })
+        let options = DriverOptions { sessions: SESSIONS, connections: CONNECTIONS, client };
+        let driver = Driver::new(endpoints, options).map_err(|error| Failure::system("make a client", error))?;
+        Ok(Self { driver, value: vec![b'x'; value_size], next: 0, outcomes: Outcomes::default() })
     }
 
     /// The writes per second of a closed loop.
     pub fn capacity(&mut self, window: Span) -> Result<f64, Failure> {
-        let free = [self.pipeline.now(); CAPACITY_CLIENTS].into();
+        let free = [self.driver.now(); CAPACITY_CLIENTS].into();
         let schedule = Schedule::Closed { free, interval: Span::ZERO };
         match self.run(schedule, CAPACITY_WARM_UP, window, CAPACITY_TIMEOUT)? {
             measured if measured.done_in_window > 0 => Ok(measured.per_second()),
@@ -68,7 +68,7 @@ impl Writers {
     /// Offers `rate` writes per second, whatever their outcomes. Queues may grow until the first timeouts, so the
     /// window begins only then.
     pub fn offer(&mut self, rate: u64, window: Span, timeout: Span) -> Result<Measurement, Failure> {
-        let schedule = Schedule::Open { begin: self.pipeline.now(), rate, next: 0, free: u32::MAX };
+        let schedule = Schedule::Open { begin: self.driver.now(), rate, next: 0, free: u32::MAX };
         self.run(schedule, timeout, window, timeout)
     }
 
@@ -85,21 +85,21 @@ impl Writers {
         span: Span,
         timeout: Span,
     ) -> Result<Measurement, Failure> {
-        let since = self.pipeline.now() + warm_up;
+        let since = self.driver.now() + warm_up;
         let window = since..since + span;
         let mut measured = Measurement { window: span, ..Measurement::new(0) };
         let mut pending: BTreeMap<OperationId, (u64, Time)> = BTreeMap::new();
         let next_due = |schedule: &Schedule| schedule.next_due().filter(|due| *due < window.end);
         while next_due(&schedule).is_some() || !pending.is_empty() {
-            let now = self.pipeline.now();
+            let now = self.driver.now();
             while let Some(due) = next_due(&schedule).filter(|due| *due <= now) {
                 schedule.begin();
                 let put = encode(&[Operation::put(&key(self.next), &self.value)]).expect("it is within the limits");
-                pending.insert(self.pipeline.submit(Ask::Write, put, due + timeout), (self.next, due));
+                pending.insert(self.driver.submit(Ask::Write, put, due + timeout), (self.next, due));
                 self.next += 1;
             }
-            self.pipeline.turn(next_due(&schedule)).map_err(|error| Failure::system("wait for answers", error))?;
-            for completion in self.pipeline.completions() {
+            self.driver.turn(next_due(&schedule)).map_err(|error| Failure::system("wait for answers", error))?;
+            for completion in self.driver.completions() {
                 let (number, due) = pending.remove(&completion.operation).expect("each write ends once");
                 schedule.end(completion.at);
                 self.outcomes.add(number, &completion);

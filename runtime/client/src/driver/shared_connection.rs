@@ -1,4 +1,4 @@
-//! One connection of a [`Pipeline`](super::Pipeline), and the lanes that share it.
+//! One connection of a [`Driver`](super::Driver), and the lanes that share it.
 
 use iosdb_core::{client::EndpointId, message::ClientResponse, time::Time};
 use iosdb_net::stream::Stream;
@@ -17,7 +17,7 @@ pub(super) struct SharedConnection {
     pub(super) others: vec::IntoIter<SocketAddr>,
     group: usize,
     pub(super) established: bool,
-    /// Whether it is in `Pipeline::ready`, and in `Pipeline::unsent`.
+    /// Whether it is in `Driver::ready`, and in `Driver::unsent`.
     pub(super) ready: bool,
     pub(super) unsent: bool,
     /// When the lanes were last told that bytes arrive.

@@ -1,4 +1,4 @@
-//! Collects inputs for the lanes until the pipeline's next step.
+//! Collects inputs for the lanes until the driver's next step.
 
 use iosdb_core::client::ClientInput;
 use std::collections::VecDeque;

@@ -15,16 +15,16 @@
 //! All lanes belong to one cluster. Once a lane has confirmed the cluster, every other lane is told before its next
 //! step, so no two lanes can choose differently.
 //!
-//! The pipeline has no thread of its own. [`Pipeline::turn`] sends submitted requests, waits, and collects outcomes. So
+//! The driver has no thread of its own. [`Driver::turn`] sends submitted requests, waits, and collects outcomes. So
 //! a batch of answers takes one read, and the requests that follow it one write.
 
-use super::{
-    inputs::Inputs,
-    one_shot::{OTHER_CLUSTER, unreadable},
-    routes::Routes,
-    shared_connection::SharedConnection,
-};
+mod inputs;
+pub(crate) mod one_shot;
+mod routes;
+mod shared_connection;
+
 use bytes::Bytes;
+use inputs::Inputs;
 use iosdb_core::{
     client::{
         Ask, Client, ClientInput, ClientNote, ClientOptions, ClientOutput, EndpointId, OperationId, Outcome, WatchEnd,
@@ -47,6 +47,9 @@ use iosdb_net::{
     timer::Timer,
 };
 use mio::{Events, Interest, Poll, Token, Waker, net::TcpStream};
+use one_shot::{OTHER_CLUSTER, unreadable};
+use routes::Routes;
+use shared_connection::SharedConnection;
 use std::{collections::BTreeMap, io, net::SocketAddr, sync::Arc, time::Duration, vec};
 
 const TIMER: Token = Token(usize::MAX);
@@ -62,7 +65,7 @@ const LANES_MAX: usize = 4096;
 
 /// The number of sessions and connections, and the options of each session's client.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct PipelineOptions {
+pub struct DriverOptions {
     /// Number of sessions, from 1 to 4096. Each has up to [`ClientOptions::in_flight_max`] writes in flight.
     pub sessions: usize,
     /// Connections to each member in use. More than there are sessions have no effect.
@@ -71,7 +74,7 @@ pub struct PipelineOptions {
     pub client: ClientOptions,
 }
 
-impl Default for PipelineOptions {
+impl Default for DriverOptions {
     fn default() -> Self {
         Self { sessions: 1, connections: 1, client: ClientOptions::default() }
     }
@@ -84,13 +87,13 @@ pub struct Completion {
     pub outcome: Outcome,
     /// How many times it was sent, and 1 if it was not sent at all.
     pub tries: u32,
-    /// When the outcome was known, by [`Pipeline::now`].
+    /// When the outcome was known, by [`Driver::now`].
     pub at: Time,
 }
 
 /// A report of a watch.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Watched {
+pub enum WatchEvent {
     /// Events, in order. All events of one revision are in one report.
     Events {
         watch: WatchId,
@@ -103,9 +106,9 @@ pub enum Watched {
     Ended { watch: WatchId, why: WatchEnd },
 }
 
-/// A client of one cluster for many concurrent operations, driven by calls to [`Pipeline::turn`].
+/// A client of one cluster for many concurrent operations, driven by calls to [`Driver::turn`].
 #[derive(Debug)]
-pub struct Pipeline {
+pub struct Driver {
     clock: Clock,
     poll: Poll,
     events: Events,
@@ -135,7 +138,7 @@ pub struct Pipeline {
     lane_inputs: Vec<ClientInput>,
     out: Vec<ClientOutput>,
     completions: Vec<Completion>,
-    watched: Vec<Watched>,
+    watch_events: Vec<WatchEvent>,
     /// Number of watches begun. The number of a watch names its lane.
     watches: u64,
     /// By operation, how many times it was sent, if more than once.
@@ -143,8 +146,8 @@ pub struct Pipeline {
     read_buffer: ReadBuffer,
     io_batch: IoBatch,
     /// By address, the error of the last attempt to connect.
-    troubles: BTreeMap<String, String>,
-    /// The addresses that were passed to [`Pipeline::new`].
+    connection_errors: BTreeMap<String, String>,
+    /// The addresses that were passed to [`Driver::new`].
     given: Vec<String>,
 }
 
@@ -161,13 +164,13 @@ struct Lane {
     closed: bool,
 }
 
-impl Pipeline {
+impl Driver {
     /// A client of one cluster. `addresses` are client addresses of some of its members, each a `host:port`; it learns
     /// the others from them. It connects when it has something to send.
     ///
     /// # Panics
     /// If there is no address, or the options are out of range.
-    pub fn new(addresses: &[String], options: PipelineOptions) -> io::Result<Self> {
+    pub fn new(addresses: &[String], options: DriverOptions) -> io::Result<Self> {
         assert!((1..=LANES_MAX).contains(&options.sessions), "from 1 to {LANES_MAX} sessions");
         assert!(options.connections >= 1, "at least one connection");
         let mut clock = Clock::default();
@@ -204,27 +207,27 @@ impl Pipeline {
             lane_inputs: Vec::new(),
             out: Vec::new(),
             completions: Vec::new(),
-            watched: Vec::new(),
+            watch_events: Vec::new(),
             watches: 0,
             retried: BTreeMap::new(),
             read_buffer: ReadBuffer::default(),
             io_batch: IoBatch::of(BATCH_MIN),
-            troubles: BTreeMap::new(),
+            connection_errors: BTreeMap::new(),
             given: addresses.to_owned(),
         })
     }
 
-    /// The current time of this pipeline's clock, on which all its deadlines are based.
+    /// The current time of this driver's clock, on which all its deadlines are based.
     pub fn now(&mut self) -> Time {
         self.clock.now()
     }
 
-    /// A waker with which another thread can end a [`Pipeline::turn`] early.
+    /// A waker with which another thread can end a [`Driver::turn`] early.
     pub fn waker(&self) -> Arc<Waker> {
         self.waker.clone()
     }
 
-    /// Submits an operation that ends by `deadline`. It is sent by the next [`Pipeline::turn`].
+    /// Submits an operation that ends by `deadline`. It is sent by the next [`Driver::turn`].
     pub fn submit(&mut self, ask: impl Into<Ask>, payload: Bytes, deadline: Time) -> OperationId {
         let operation = OperationId(self.next_operation);
         self.next_operation += 1;
@@ -240,7 +243,7 @@ impl Pipeline {
         self.completions.drain(..)
     }
 
-    /// Watches keys, starting at the revision `from`. [`Pipeline::watched`] returns the events.
+    /// Watches keys, starting at the revision `from`. [`Driver::watch_events`] returns the events.
     pub fn watch(&mut self, payload: Bytes, from: Revision) -> WatchId {
         let watch = WatchId(self.watches);
         self.watches += 1;
@@ -259,8 +262,8 @@ impl Pipeline {
     }
 
     /// The reports of all watches since the last call.
-    pub fn watched(&mut self) -> vec::Drain<'_, Watched> {
-        self.watched.drain(..)
+    pub fn watch_events(&mut self) -> vec::Drain<'_, WatchEvent> {
+        self.watch_events.drain(..)
     }
 
     fn lane_of(&self, watch: WatchId) -> usize {
@@ -298,15 +301,15 @@ impl Pipeline {
     }
 
     /// The addresses whose last connection attempt failed, each with the error.
-    pub fn troubles(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.troubles.iter().map(|(address, trouble)| (address.as_str(), trouble.as_str()))
+    pub fn connection_errors(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.connection_errors.iter().map(|(address, error)| (address.as_str(), error.as_str()))
     }
 
     /// Whether all given addresses fail, and another cluster answers at an address, as after a restore. Only a request
     /// shows whether the client's own cluster still answers elsewhere.
     pub fn seems_replaced(&self) -> bool {
-        self.troubles.values().any(|trouble| trouble.starts_with(OTHER_CLUSTER))
-            && self.given.iter().all(|address| self.troubles.contains_key(address))
+        self.connection_errors.values().any(|error| error.starts_with(OTHER_CLUSTER))
+            && self.given.iter().all(|address| self.connection_errors.contains_key(address))
     }
 
     /// Number of connections that exist or are being established.
@@ -328,7 +331,7 @@ impl Pipeline {
         let busy = !self.ready.is_empty()
             || !self.inputs.is_empty()
             || !self.completions.is_empty()
-            || !self.watched.is_empty();
+            || !self.watch_events.is_empty();
         let due = limit.unwrap_or(Time::NEVER).min(self.wake_at);
         let timeout = if busy {
             Some(Duration::ZERO)
@@ -419,16 +422,16 @@ impl Pipeline {
                 self.completions.push(Completion { operation, outcome, tries: tries.unwrap_or(1), at: now });
             }
             ClientOutput::Events { watch, next, payload } => {
-                self.watched.push(Watched::Events { watch, next, payload });
+                self.watch_events.push(WatchEvent::Events { watch, next, payload });
             }
-            ClientOutput::WatchEnded { watch, why } => self.watched.push(Watched::Ended { watch, why }),
+            ClientOutput::WatchEnded { watch, why } => self.watch_events.push(WatchEvent::Ended { watch, why }),
             ClientOutput::Note(ClientNote::Retried { operation, attempt }) => {
                 self.retried.insert(operation, attempt);
             }
             ClientOutput::Note(ClientNote::OtherCluster { endpoint, cluster }) => {
                 let address = self.lanes[lane].addresses[endpoint.0].clone();
                 tracing::debug!(lane, address, %cluster, "a member of another cluster answers");
-                self.troubles.insert(address, format!("{OTHER_CLUSTER}, {cluster}"));
+                self.connection_errors.insert(address, format!("{OTHER_CLUSTER}, {cluster}"));
             }
             ClientOutput::Note(note @ (ClientNote::GaveUpSession { .. } | ClientNote::Registered { .. })) => {
                 tracing::debug!(lane, ?note);
@@ -513,7 +516,7 @@ impl Pipeline {
     }
 
     fn fail_to_attach(&mut self, lane: usize, endpoint: EndpointId, error: &io::Error) {
-        self.troubles.insert(self.lanes[lane].addresses[endpoint.0].clone(), error.to_string());
+        self.connection_errors.insert(self.lanes[lane].addresses[endpoint.0].clone(), error.to_string());
         self.inputs.push(lane, ClientInput::Disconnected { endpoint });
     }
 
@@ -541,7 +544,7 @@ impl Pipeline {
                         return self.try_elsewhere(number, error);
                     }
                     connection.established = true;
-                    self.troubles.remove(&connection.address);
+                    self.connection_errors.remove(&connection.address);
                     for (lane, endpoint) in &connection.lanes {
                         self.inputs.push(*lane, ClientInput::Connected { endpoint: *endpoint });
                     }
@@ -616,11 +619,11 @@ impl Pipeline {
             self.lanes[lane].attached[endpoint.0] = None;
             self.inputs.push(lane, ClientInput::Disconnected { endpoint });
         }
-        let trouble = match lost {
+        let error = match lost {
             Lost::Frame(error) => unreadable(*error).to_string(),
             Lost::Broken(broken) => broken.to_string(),
         };
-        self.troubles.insert(connection.address, trouble);
+        self.connection_errors.insert(connection.address, error);
     }
 }
 
@@ -647,13 +650,13 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         listener.set_nonblocking(true).unwrap();
         let nobody = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-        let mut pipeline = Pipeline::new(&["members:7200".to_owned()], PipelineOptions::default()).unwrap();
-        pipeline.open_connection(0, EndpointId(0), vec![nobody, listener.local_addr().unwrap()]);
-        let patience = pipeline.now() + Span::secs(20);
+        let mut driver = Driver::new(&["members:7200".to_owned()], DriverOptions::default()).unwrap();
+        driver.open_connection(0, EndpointId(0), vec![nobody, listener.local_addr().unwrap()]);
+        let deadline = driver.now() + Span::secs(20);
         while listener.accept().is_err() {
-            let now = pipeline.now();
-            assert!(now < patience, "no connection arrived");
-            pipeline.turn(Some(now + Span::millis(2))).unwrap();
+            let now = driver.now();
+            assert!(now < deadline, "no connection arrived");
+            driver.turn(Some(now + Span::millis(2))).unwrap();
         }
     }
 }

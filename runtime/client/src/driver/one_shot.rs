@@ -65,7 +65,7 @@ pub fn ask_member(
 pub fn find_cluster(addresses: &[String], timeout: Span) -> io::Result<ClusterId> {
     let mut clock = Clock::default();
     let deadline = clock.now() + timeout;
-    let (mut choice, mut troubles) = (ClusterChoice::new(addresses), Vec::new());
+    let (mut choice, mut errors) = (ClusterChoice::new(addresses), Vec::new());
     for address in addresses {
         let left = deadline.since(clock.now()).min(FIND_WITHIN);
         match ask(address.as_str(), &ClientRequest::Members { tag: 0 }, left) {
@@ -73,19 +73,19 @@ pub fn find_cluster(addresses: &[String], timeout: Span) -> io::Result<ClusterId
             Ok(_) => choice.miss(address),
             Err(error) => {
                 choice.miss(address);
-                troubles.push(format!("{address}: {}", io::Error::from(error)));
+                errors.push(format!("{address}: {}", io::Error::from(error)));
             }
         }
         if let Some(cluster) = choice.chosen() {
             return Ok(cluster);
         }
     }
-    Err(io::Error::other(choice.trouble().unwrap_or_else(|| troubles.join("; "))))
+    Err(io::Error::other(choice.trouble().unwrap_or_else(|| errors.join("; "))))
 }
 
 /// A connection to one node for requests in sequence.
 #[derive(Debug)]
-pub(super) struct Connection {
+pub(crate) struct Connection {
     socket: TcpStream,
     clock: Clock,
     deadline: Time,
@@ -93,7 +93,7 @@ pub(super) struct Connection {
 
 impl Connection {
     /// Connects to a node of `cluster`, and to no other.
-    pub(super) fn to_member(cluster: ClusterId, address: &Address, timeout: Span) -> io::Result<Self> {
+    pub(crate) fn to_member(cluster: ClusterId, address: &Address, timeout: Span) -> io::Result<Self> {
         let mut connection = Self::begin(address, timeout)?;
         match connection.ask(&ClientRequest::Members { tag: 0 })? {
             ClientResponse::Members { cluster: Some(its), .. } if its.id == cluster => Ok(connection),
@@ -105,11 +105,11 @@ impl Connection {
     }
 
     /// Gives the next requests this much time.
-    pub(super) fn extend(&mut self, timeout: Span) {
+    pub(crate) fn extend(&mut self, timeout: Span) {
         self.deadline = self.clock.now() + timeout;
     }
 
-    pub(super) fn is_over(&mut self) -> bool {
+    pub(crate) fn is_over(&mut self) -> bool {
         self.clock.now() >= self.deadline
     }
 
@@ -121,7 +121,7 @@ impl Connection {
         Ok(Self { socket, clock, deadline })
     }
 
-    pub(super) fn ask(&mut self, request: &ClientRequest) -> Result<ClientResponse, AskError> {
+    pub(crate) fn ask(&mut self, request: &ClientRequest) -> Result<ClientResponse, AskError> {
         let mut encoder = Encoder::default();
         let request = encoder.encode(request).map_err(|error| AskError::NotDelivered(refused(error)))?;
         let answer = self.socket.write_all(&request.concat());
@@ -196,7 +196,7 @@ fn refused(error: FrameError) -> io::Error {
 }
 
 /// The error for an answer that is no response. If it comes from another kind of port, the error says which.
-pub(super) fn unreadable(error: FrameError) -> io::Error {
+pub(crate) fn unreadable(error: FrameError) -> io::Error {
     let found = match error {
         FrameError::WrongKind { actual: Kind::Peer, .. } => "it is the `peer` port of a member",
         FrameError::Magic(b'H') => "it speaks HTTP, as the ports `http` and `etcd` do",
