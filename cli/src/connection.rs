@@ -6,7 +6,7 @@ use crate::{
     options::Global,
 };
 use bytes::Bytes;
-use iosdb_client::{BlockingClient, WRONG_PORT, ask};
+use iosdb_client::{WRONG_PORT, ask, driver::Driver};
 use iosdb_core::{
     client::{Ask, ClientOptions, OperationId, Outcome},
     ids::Revision,
@@ -16,6 +16,7 @@ use iosdb_core::{
 };
 use iosdb_net::names;
 use std::{
+    collections::BTreeMap,
     net::{Ipv4Addr, SocketAddr, TcpStream},
     time::Duration,
 };
@@ -103,7 +104,7 @@ pub fn resolve(text: &str) -> Result<SocketAddr, Failure> {
 
 /// A client with the read mode and timeout of the command line.
 pub struct Connection {
-    pub client: BlockingClient,
+    pub client: Driver,
     options: ClientOptions,
     read: ReadMode,
     timeout: Span,
@@ -122,7 +123,7 @@ impl Connection {
     /// A client of the cluster that the command line names. It connects with the first request.
     pub fn open(global: &Global) -> Result<Self, Failure> {
         let endpoints = endpoints(global)?;
-        let client = BlockingClient::new(&endpoints, client_options(global))
+        let client = Driver::new(&endpoints, client_options(global).into())
             .map_err(|error| Failure::system("create a client", error))?;
         Ok(Self {
             client,
@@ -150,14 +151,20 @@ impl Connection {
             Access::Write => Ask::Write,
             Access::Read => Ask::Read(self.read),
         };
-        let all: Vec<OperationId> =
-            requests.into_iter().map(|request| self.client.start(ask, request, self.timeout)).collect();
-        all.into_iter().map(|operation| self.answer_to(operation)).collect()
+        let deadline = self.client.now() + self.timeout;
+        let all: Vec<_> = requests.into_iter().map(|request| self.client.submit(ask, request, deadline)).collect();
+        let mut outcomes = BTreeMap::new();
+        all.into_iter().map(|operation| self.answer_to(operation, &mut outcomes)).collect()
     }
 
-    fn answer_to(&mut self, operation: OperationId) -> Result<Answer, Failure> {
+    fn answer_to(
+        &mut self,
+        operation: OperationId,
+        outcomes: &mut BTreeMap<OperationId, Outcome>,
+    ) -> Result<Answer, Failure> {
         let outcome = loop {
-            match self.client.take(operation) {
+            outcomes.extend(self.client.completions().map(|completion| (completion.operation, completion.outcome)));
+            match outcomes.remove(&operation) {
                 Some(outcome) => break outcome,
                 None => self.client.turn(None).map_err(|error| Failure::system("wait for an answer", error))?,
             }
@@ -167,7 +174,7 @@ impl Connection {
                 && let Err(failure) = check_ports(&self.endpoints)
             {
                 // The operation must not be sent later, when the interactive client goes on.
-                self.client = BlockingClient::new(&self.endpoints, self.options.clone())
+                self.client = Driver::new(&self.endpoints, self.options.clone().into())
                     .map_err(|error| Failure::system("create a client", error))?;
                 self.is_checked = false;
                 return Err(failure);
@@ -185,7 +192,8 @@ impl Connection {
 
     /// Ends the session. Errors do not matter, because an unused session expires.
     pub fn close(mut self) {
-        if let Err(error) = self.client.close(CLOSE_TIMEOUT) {
+        let deadline = self.client.now() + CLOSE_TIMEOUT;
+        if let Err(error) = self.client.close(deadline) {
             tracing::debug!(%error, "the session was not closed");
         }
     }

@@ -5,6 +5,7 @@ use core::{
     fmt,
     ops::{Add, Sub},
     str::FromStr,
+    time::Duration,
 };
 use serde::{Deserialize, Serialize};
 
@@ -68,6 +69,19 @@ impl Span {
     #[inline]
     pub const fn times(self, by: u64) -> Span {
         Span(self.0.saturating_mul(by))
+    }
+}
+
+/// A duration of more than 584 years becomes [`Span::FOREVER`].
+impl From<Duration> for Span {
+    fn from(duration: Duration) -> Span {
+        u64::try_from(duration.as_nanos()).map_or(Span::FOREVER, Span)
+    }
+}
+
+impl From<Span> for Duration {
+    fn from(span: Span) -> Duration {
+        Duration::from_nanos(span.0)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Tests of the client libraries against a server in the same process.
 
 use bytes::Bytes;
-use iosdb_client::{driver::*, *};
+use iosdb_client::driver::{Completion, Driver, DriverOptions};
 use iosdb_core::{
     client::{ClientOptions, OperationId, Outcome},
     configuration::{Configuration, ConfigurationDraft},
@@ -17,10 +17,7 @@ use iosdb_server::{
     server::{self, ClientLimits, Server, ServerConfig},
 };
 use iosdb_store::{Keys, Operation, Reply, Store, request::encode};
-use std::{
-    collections::BTreeMap,
-    net::{SocketAddr, TcpListener},
-};
+use std::{collections::BTreeMap, net::SocketAddr};
 
 const TIMEOUT: Span = Span::secs(20);
 
@@ -124,34 +121,17 @@ fn many_operations_of_many_sessions_on_two_connections_are_each_done_once() {
 }
 
 #[test]
-fn threads_share_a_client() {
+fn threads_share_a_store_that_takes_few_calls_at_a_time() {
     let alone = Alone::start();
-    let options = DriverOptions { sessions: 2, ..DriverOptions::default() };
-    let client = PipelinedClient::start(std::slice::from_ref(&alone.address), options).unwrap();
+    let options = ClientOptions { operations_max: 4, ..ClientOptions::default() };
+    let store = iosdb_client::Store::with_options([&alone.address], TIMEOUT.into(), options).unwrap();
     std::thread::scope(|scope| {
-        for thread in 0..4 {
-            let client = &client;
-            scope.spawn(move || {
-                let pending: Vec<Pending> =
-                    (0..50).map(|key| client.submit(Access::Write, put(100 * thread + key), TIMEOUT)).collect();
-                for pending in pending {
-                    assert!(matches!(pending.wait().unwrap(), Outcome::Done { .. }));
-                }
-            });
+        for _ in 0..16 {
+            scope.spawn(|| (0..10).for_each(|_| _ = store.increment("n", 1).unwrap()));
         }
     });
-    assert_eq!(counted(client.call(Access::Read, count(), TIMEOUT).unwrap()), (200, 200));
-    client.close(TIMEOUT);
-}
-
-#[test]
-fn dropping_a_client_ends_all_waiting_calls() {
-    // No server listens there: the port was free a moment ago.
-    let nobody = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
-    let client = PipelinedClient::start(&[nobody], DriverOptions::default()).unwrap();
-    let pending = client.submit(Access::Write, put(1), TIMEOUT);
-    drop(client);
-    assert!(matches!(pending.wait().unwrap(), Outcome::NotDone { .. }));
+    assert_eq!(store.increment("n", 0).unwrap(), 160);
+    store.close();
 }
 
 #[test]
@@ -160,8 +140,8 @@ fn an_unresolvable_name_does_not_affect_other_addresses() {
     let unresolvable = "gone.invalid:7200".to_owned();
     let alone = Alone::start_as(BTreeMap::from([(NodeId(0), unresolvable.clone())]));
     let addresses = [unresolvable, alone.address.clone()];
-    let mut client = BlockingClient::new(&addresses, ClientOptions::default()).unwrap();
-    assert!(matches!(client.submit(Access::Write, put(1), TIMEOUT).unwrap(), Outcome::Done { .. }));
+    let mut client = Driver::new(&addresses, DriverOptions::default()).unwrap();
+    assert!(matches!(client.call(Access::Write, put(1), TIMEOUT).unwrap(), Outcome::Done { .. }));
 }
 
 #[test]

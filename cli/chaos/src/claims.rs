@@ -6,7 +6,7 @@
 
 use crate::claim_rules::{GUARDED, LEASED, LOCK, LeaseUse, Records, Turn};
 use iosdb::exit::Failure;
-use iosdb_client::{Fence, LockGuard, Operation, Store, StoreError, Transaction};
+use iosdb_client::{Fence, LockGuard, Operation, Store, StoreError, Transaction, WhyNotDone};
 use iosdb_core::{ids::LeaseId, time::Span};
 use iosdb_net::clock::{Clock, until};
 use rand::Rng;
@@ -21,7 +21,7 @@ const LEASE_CLIENTS: usize = 3;
 /// The time limit of requests. It is short, so that some outcomes are unknown.
 const TIMEOUT: Span = Span::millis(1500);
 /// How long a client waits for the lock before it queues again.
-const PATIENCE: Span = Span::secs(5);
+const LOCK_TIMEOUT: Span = Span::secs(5);
 /// Time between two checks whether the lock is still held.
 const CHECK: Span = Span::millis(5);
 /// Time limit for the end of all locks and leases, after the last fault.
@@ -53,7 +53,8 @@ impl Claims {
             let mut endpoints = endpoints.to_vec();
             let first = number % endpoints.len();
             endpoints.rotate_left(first);
-            let store = Store::new(&endpoints, TIMEOUT).map_err(|error| Failure::system("make a client", error))?;
+            let store =
+                Store::new(&endpoints, TIMEOUT.into()).map_err(|error| Failure::system("make a client", error))?;
             let rng = ChaCha8Rng::seed_from_u64(seed ^ (number as u64 + 1).wrapping_mul(0xd134_2543_de82_ef95));
             let (wake, pause) = channel();
             wakers.push(wake);
@@ -86,7 +87,7 @@ impl Claims {
 }
 
 fn await_the_end(endpoints: &[String]) -> Result<(), String> {
-    let store = Store::new(endpoints, TIMEOUT).map_err(|error| error.to_string())?;
+    let store = Store::new(endpoints, TIMEOUT.into()).map_err(|error| error.to_string())?;
     let (_open, pause) = channel::<()>();
     let mut clock = Clock::default();
     let limit = clock.now() + LEFT_WITHIN;
@@ -108,7 +109,13 @@ fn await_the_end(endpoints: &[String]) -> Result<(), String> {
 /// Returns the errors that faults cannot cause. All others are expected during faults, and become `None`.
 fn unless_ended<T>(result: Result<T, StoreError>) -> Result<Option<T>, StoreError> {
     match result {
-        Err(error @ (StoreError::Ended(_) | StoreError::Invalid(_) | StoreError::UnexpectedReply)) => Err(error),
+        Err(
+            error @ (StoreError::Stopped
+            | StoreError::Io(_)
+            | StoreError::NotDone(WhyNotDone::Closed)
+            | StoreError::Invalid(_)
+            | StoreError::UnexpectedReply),
+        ) => Err(error),
         result => Ok(result.ok()),
     }
 }
@@ -125,7 +132,7 @@ impl Client {
         let name = LOCK.strip_suffix(b"/").expect("a prefix of keys");
         while self.rest(Span::ZERO, Span::millis(100)) {
             let ttl = Span::millis(self.rng.random_range(500..3000));
-            let lock = match self.store.lock(name).ttl(ttl).within(PATIENCE).acquire() {
+            let lock = match self.store.lock(name).ttl(ttl.into()).within(LOCK_TIMEOUT.into()).acquire() {
                 Ok(lock) => lock,
                 Err(StoreError::NotObtained(_)) => continue,
                 Err(error) => return Err(error),
@@ -161,7 +168,7 @@ impl Client {
             if self.rng.random_bool(0.2) {
                 let token = lock.token().to_string();
                 let put = Operation::put(GUARDED, token.as_bytes());
-                unless_ended(self.store.commit(&Transaction::default().when(lock.condition()).then(put)))?;
+                unless_ended(self.store.commit(&Transaction::new().when(lock.condition()).then(put)))?;
             } else if !self.rest(CHECK, CHECK) {
                 break;
             }
@@ -175,8 +182,8 @@ impl Client {
         self.rest(Span::ZERO, Span::millis(200));
         let token = fence.token.to_string();
         let put = Operation::put(GUARDED, token.as_bytes());
-        let late = unless_ended(self.store.commit(&Transaction::default().when(fence.compare()).then(put)))?;
-        self.records.refused_writes += u64::from(late.is_some_and(|late| !late.held));
+        let late = unless_ended(self.store.commit(&Transaction::new().when(fence.compare()).then(put)))?;
+        self.records.refused_writes += u64::from(late.is_some_and(|late| !late.succeeded));
         Ok(())
     }
 
@@ -186,11 +193,10 @@ impl Client {
             count += 1;
             let ttl = Span::millis(self.rng.random_range(300..2000));
             let granted = self.clock.now();
-            let Some(lease) = unless_ended(self.store.grant(ttl))? else { continue };
+            let Some(lease) = unless_ended(self.store.grant(ttl.into()))? else { continue };
             let keys = [1, 2].map(|part| [LEASED, format!("{}/{count}/{part}", self.number).as_bytes()].concat());
-            let put = keys
-                .iter()
-                .fold(Transaction::default(), |put, key| put.then(Operation::put_with_lease(key, b"", lease)));
+            let put =
+                keys.iter().fold(Transaction::new(), |put, key| put.then(Operation::put_with_lease(key, b"", lease)));
             let mut lease_use =
                 LeaseUse { keys: keys.to_vec(), ttl, sent: granted, last: None, revoked: None, gone: None };
             if unless_ended(self.store.commit(&put))?.is_some() {

@@ -15,7 +15,7 @@ use iosdb_checker::history::{
     self, Data, History, Verb,
     store::{self, encode_request},
 };
-use iosdb_client::BlockingClient;
+use iosdb_client::driver::Driver;
 use iosdb_core::{
     client::{Ask, ClientOptions, Outcome},
     message::ReadMode,
@@ -188,7 +188,7 @@ impl Shared {
 struct Worker {
     number: u64,
     clients: u64,
-    client: BlockingClient,
+    client: Driver,
     clock: Clock,
     rng: ChaCha8Rng,
     history: History,
@@ -204,7 +204,7 @@ impl Worker {
         let mut endpoints = endpoints.to_vec();
         let first = number as usize % endpoints.len();
         endpoints.rotate_left(first);
-        let client = BlockingClient::new(&endpoints, options);
+        let client = Driver::new(&endpoints, options.into());
         Ok(Self {
             number,
             clients,
@@ -309,7 +309,7 @@ impl Worker {
             (false, ReadMode::Stale) => (Ask::Read(mode), self.history.invoke_stale(now, process, request)),
             (false, _) => (Ask::Read(mode), self.history.invoke(now, process, request)),
         };
-        let outcome = self.client.submit(ask, payload, timeout);
+        let outcome = self.client.call(ask, payload, timeout);
         let outcome = match outcome.map_err(|error| Failure::system("wait for an answer", error))? {
             Outcome::Done { revision, reply } => {
                 store::done(&verbs, revision, &reply).map_err(|error| Failure::system("read an answer", error))?

@@ -7,7 +7,7 @@ use crate::{
     test_cluster::{ANSWERED_WITHIN, TestCluster, no_effect, skipped, took_effect},
 };
 use iosdb::output::format_span;
-use iosdb_client::BlockingClient;
+use iosdb_client::driver::Driver;
 use iosdb_core::client::{Ask, ClientOptions, Outcome};
 use iosdb_store::{Operation, request::encode};
 use rand::Rng;
@@ -68,17 +68,19 @@ fn write_burst(cluster: &mut TestCluster, bytes: usize) -> Result<(usize, String
     let value = vec![b'x'; cluster.rng.random_range(VALUE)];
     let count = bytes / value.len();
     let put = encode(&[Operation::put(BURST, &value)]).expect("it is within the limits");
-    let client = BlockingClient::new(&cluster.members.endpoints(), ClientOptions::default());
+    let client = Driver::new(&cluster.members.endpoints(), ClientOptions::default().into());
     let mut client = client.map_err(|error| failed("make a client", error))?;
     let begun = cluster.now();
-    (0..count).for_each(|_| _ = client.start(Ask::Write, put.clone(), ANSWERED_WITHIN));
+    let deadline = client.now() + ANSWERED_WITHIN;
+    (0..count).for_each(|_| _ = client.submit(Ask::Write, put.clone(), deadline));
     let mut outcomes = Vec::new();
     while outcomes.len() < count {
         client.turn(None).map_err(|error| failed("wait for answers", error))?;
-        outcomes.extend(std::iter::from_fn(|| client.take_any()).map(|(_, outcome)| outcome));
+        outcomes.extend(client.completions().map(|completion| completion.outcome));
     }
     let took = format_span(cluster.now().since(begun));
-    client.close(ANSWERED_WITHIN).map_err(|error| failed("close a client", error))?;
+    let deadline = client.now() + ANSWERED_WITHIN;
+    client.close(deadline).map_err(|error| failed("close a client", error))?;
     let done = outcomes.iter().filter(|outcome| matches!(outcome, Outcome::Done { .. })).count();
     let burst = format!("{done} of {count} values of {} kB written in {took}", value.len() / 1000);
     // A cluster may refuse a write, but it must answer.

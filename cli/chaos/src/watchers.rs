@@ -33,7 +33,7 @@ pub struct Watchers {
 
 fn watch(store: &Store) -> Result<Arrived, StoreError> {
     let (mut arrived, mut clock) = (Vec::new(), Clock::default());
-    for change in store.changes(b"", Some(Revision(1)))? {
+    for change in store.watch_from("", Revision(1))? {
         arrived.push((change?, clock.now()));
         if arrived.last().is_some_and(|(change, _)| change.key == END) {
             break;
@@ -48,7 +48,8 @@ impl Watchers {
         for first in 0..endpoints.len() {
             let mut endpoints = endpoints.to_vec();
             endpoints.rotate_left(first);
-            let store = Store::new(&endpoints, TIMEOUT).map_err(|error| Failure::system("make a client", error))?;
+            let store =
+                Store::new(&endpoints, TIMEOUT.into()).map_err(|error| Failure::system("make a client", error))?;
             let sender = sender.clone();
             // The receiver is gone only if the run has failed.
             let work = move || drop(sender.send((first, watch(&store))));
@@ -62,7 +63,7 @@ impl Watchers {
     /// written once, and acknowledged.
     pub fn finish(self, kept: &[String], abandoned: bool) -> Result<Seen, String> {
         let timeout = if abandoned { ABANDONED_TIMEOUT } else { TIMEOUT };
-        let store = Store::new(&self.endpoints, timeout).map_err(|error| error.to_string())?;
+        let store = Store::new(&self.endpoints, timeout.into()).map_err(|error| error.to_string())?;
         store.put(END, b"").map_err(|error| format!("the watches cannot be ended: {error}"))?;
         let mut clock = Clock::default();
         let limit = clock.now() + timeout;

@@ -168,7 +168,7 @@ impl Holder {
                 self.writes.insert(revision, Write { answered: at, reported });
             }
         }
-        for event in self.driver.watch_events().collect::<Vec<_>>() {
+        while let Some(event) = self.driver.next_watch_event() {
             match event {
                 WatchEvent::Events { watch, payload, .. } => {
                     self.driver.consumed(watch, payload.len());
@@ -207,8 +207,8 @@ impl Holder {
         while open < self.beside.watches {
             let limit = self.driver.now() + TIMEOUT;
             self.driver.turn(Some(limit)).map_err(|error| Failure::system("open watches", error))?;
-            open +=
-                self.driver.watch_events().filter(|event| matches!(event, WatchEvent::Events { .. })).count() as u32;
+            let events = std::iter::from_fn(|| self.driver.next_watch_event());
+            open += events.filter(|event| matches!(event, WatchEvent::Events { .. })).count() as u32;
         }
         Ok(())
     }

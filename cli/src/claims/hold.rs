@@ -1,6 +1,6 @@
 //! Waits for a lock, an election or a semaphore, and runs a command while it is held.
 
-use super::{CLUSTER_CHECK_INTERVAL, Event, arguments::Run, once::Period, printable, requests::Requests};
+use super::{CLUSTER_CHECK_INTERVAL, Event, arguments::Run, once::Period, printable, requests::check_cluster};
 use crate::{
     children::{CommandEvent, Deadline, Ending, GRACE_MAX, Launcher, Policy},
     exit::{Exit, Failure},
@@ -8,7 +8,7 @@ use crate::{
     output::notice,
     signals,
 };
-use iosdb_client::PipelinedClient;
+use iosdb_client::Store;
 use iosdb_core::time::{Span, Time};
 use iosdb_net::clock::{Clock, until};
 use iosdb_store::recipes::{Claim, ClaimOptions, End, Holding, Report, Target};
@@ -27,7 +27,8 @@ const REVOKED_GRACE: Span = Span::millis(250);
 const KILL_MARGIN_MAX: Span = Span::secs(1);
 
 struct Holder<'a> {
-    requests: Requests<'a>,
+    store: &'a Store,
+    timeout: Span,
     target: Target,
     arguments: &'a Run,
     sender: Sender<Event>,
@@ -45,7 +46,7 @@ struct Holder<'a> {
 /// Returns the exit code. Closing the client releases the claim.
 pub fn run(
     global: &Global,
-    client: &PipelinedClient,
+    store: &Store,
     target: Target,
     arguments: &Run,
     once_per: Option<Span>,
@@ -53,10 +54,10 @@ pub fn run(
     let grace = Span(arguments.ttl.0 / 3).min(GRACE_MAX);
     let launcher = Launcher::new(global, &arguments.command, Policy { grace, allows_daemons: false })?;
     let (sender, events) = super::events()?;
-    let (requests, mut clock) = (Requests { client, timeout: global.timeout }, Clock::default());
+    let (timeout, mut clock) = (global.timeout, Clock::default());
     let (started, holding, behind, last_error) = (clock.now(), None, None, None);
     let mut holder =
-        Holder { requests, target, arguments, sender, events, clock, started, holding, behind, last_error };
+        Holder { store, timeout, target, arguments, sender, events, clock, started, holding, behind, last_error };
     holder.enqueue()?;
     // The period, and the lease of the claim under which it was begun.
     let mut period = None;
@@ -67,7 +68,7 @@ pub fn run(
         };
         match once_per.filter(|_| period.as_ref().is_none_or(|(_, lease)| *lease != holding.lease)) {
             // This takes time, so the claim is checked again.
-            Some(length) => period = Some((Period::begin(requests, &holder.target.name, length)?, holding.lease)),
+            Some(length) => period = Some((Period::begin(store, &holder.target.name, length)?, holding.lease)),
             None => break holding,
         }
     };
@@ -81,10 +82,9 @@ pub fn run(
     }
     match period {
         Some((period, _)) if ending.code == 0 => {
-            let requests = Requests { timeout: global.timeout.max(arguments.ttl), ..requests };
-            period.record(requests, &holder.target.value)?;
+            period.record(&store.with_timeout(timeout.max(arguments.ttl).into()), &holder.target.value)?;
         }
-        Some((period, _)) => period.cancel(requests),
+        Some((period, _)) => period.cancel(store),
         None => {}
     }
     Ok(ending.code)
@@ -97,8 +97,7 @@ impl Holder<'_> {
         let sender = self.sender.clone();
         // The receiver is gone only if this program is ending. The same holds for all other senders.
         let report = move |report| drop(sender.send(Event::Report(report)));
-        let claim = self.requests.client.run_recipe(|_, seed| Claim::new(options, seed), report);
-        claim.map(drop).map_err(|error| Failure::system("create a client", error))
+        Ok(self.store.run_recipe(|seed| Claim::new(options, seed), report)?)
     }
 
     fn deadline(&self, holding: &Holding) -> Deadline {
@@ -119,7 +118,7 @@ impl Holder<'_> {
                 (Some(_), _) => now,
                 (None, Some(_)) => self.started + wait,
                 // Only the cluster can say that the lock is taken, and it has the usual time to answer.
-                (None, None) => self.started + wait.max(self.requests.timeout),
+                (None, None) => self.started + wait.max(self.timeout),
             };
             match self.events.recv_timeout(until(now, limit.min(check_at))) {
                 Ok(Event::Report(report)) => self.report_while_waiting(report, wait)?,
@@ -128,7 +127,7 @@ impl Holder<'_> {
                 Ok(Event::Signal(signal)) => notice(format_args!("{} ignored: no command runs", signals::name(signal))),
                 Ok(Event::Replaced(_)) => unreachable!("there is no registration"),
                 Err(_) if check_at < limit => {
-                    self.requests.check_cluster()?;
+                    check_cluster(self.store)?;
                     check_at = self.clock.now() + CLUSTER_CHECK_INTERVAL;
                 }
                 Err(_) => return ready.map(Ok).ok_or_else(|| self.not_obtained()),
@@ -170,13 +169,13 @@ impl Holder<'_> {
             let why = self.last_error.as_deref().unwrap_or("no member answered in time");
             return Failure::new(Exit::Unreachable, format!("not obtained: {why}"));
         };
-        match self.requests.get(behind) {
-            Ok(entry) => {
-                let value = entry.map(|entry| entry.value).filter(|value| !value.is_empty());
+        match self.store.get(behind) {
+            Ok(value) => {
+                let value = value.map(|value| value.bytes).filter(|value| !value.is_empty());
                 let who = value.map(|value| format!(": {}", printable(&value))).unwrap_or_default();
                 Failure::new(Exit::NotObtained, format!("not obtained: {} is ahead{who}", behind.escape_ascii()))
             }
-            Err(failure) => Failure::new(Exit::Unreachable, format!("not obtained: {failure}")),
+            Err(error) => Failure::new(Exit::Unreachable, format!("not obtained: {error}")),
         }
     }
 

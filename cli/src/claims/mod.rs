@@ -16,12 +16,12 @@ use crate::{
     signals,
 };
 use arguments::{ClaimCommand, Run};
-use iosdb_client::{PipelinedClient, driver::DriverOptions};
+use iosdb_client::Store;
 use iosdb_core::time::Span;
 use iosdb_gateway::backup::utc;
 use iosdb_net::clock::{Clock, unix_ns, until};
 use iosdb_store::recipes::{End, Observer, Report, Target};
-use requests::Requests;
+use requests::check_cluster;
 use std::{
     ffi::OsStr,
     os::unix::ffi::OsStrExt,
@@ -30,7 +30,7 @@ use std::{
 
 /// A message shows at most this many characters of a value.
 const SHOWN_MAX: usize = 300;
-/// How often a command that waits calls [`Requests::check_cluster`].
+/// How often a command that waits calls [`check_cluster`].
 const CLUSTER_CHECK_INTERVAL: Span = Span::millis(500);
 
 pub fn run(global: &Global, command: &ClaimCommand) -> Result<Exit, Failure> {
@@ -48,15 +48,15 @@ pub fn run(global: &Global, command: &ClaimCommand) -> Result<Exit, Failure> {
         }
         // A registration has released its key by itself, so closing the client need not wait for the cluster.
         ClaimCommand::Register(arguments) => {
-            with_client(global, CLOSE_TIMEOUT, |client| register::run(global, client, arguments))
+            with_store(global, CLOSE_TIMEOUT, |store| register::run(global, store, arguments))
         }
         ClaimCommand::Leader { name, watch } => leader(global, name.as_bytes(), *watch),
     }
 }
 
 fn hold(global: &Global, target: Target, run: &Run, once_per: Option<Span>) -> Result<Exit, Failure> {
-    with_client(global, global.timeout, |client| {
-        match (hold::run(global, client, target, run, once_per), run.conflict_exit_code) {
+    with_store(global, global.timeout, |store| {
+        match (hold::run(global, store, target, run, once_per), run.conflict_exit_code) {
             (Err(Failure { exit: Exit::NotObtained | Exit::False, .. }), Some(code)) => Ok(code.into()),
             (result, _) => result,
         }
@@ -64,15 +64,15 @@ fn hold(global: &Global, target: Target, run: &Run, once_per: Option<Span>) -> R
 }
 
 /// Runs `body`, releases what the client still holds, and exits with the code that `body` has returned.
-fn with_client(
+fn with_store(
     global: &Global,
     close_timeout: Span,
-    body: impl FnOnce(&PipelinedClient) -> Result<i32, Failure>,
+    body: impl FnOnce(&Store) -> Result<i32, Failure>,
 ) -> Result<Exit, Failure> {
-    let client = client(global)?;
-    let result = body(&client);
+    let store = connect(global)?;
+    let result = body(&store);
     let is_unreachable = matches!(result, Err(Failure { exit: Exit::Unreachable, .. }));
-    client.close(if is_unreachable { CLOSE_TIMEOUT } else { close_timeout });
+    store.with_timeout(if is_unreachable { CLOSE_TIMEOUT } else { close_timeout }.into()).close();
     match result? {
         0 => Ok(Exit::Ok),
         // The command's own code, which may be any number.
@@ -80,11 +80,10 @@ fn with_client(
     }
 }
 
-fn client(global: &Global) -> Result<PipelinedClient, Failure> {
-    let options = DriverOptions { client: client_options(global), ..DriverOptions::default() };
+fn connect(global: &Global) -> Result<Store, Failure> {
     let endpoints = endpoints(global)?;
     check_ports(&endpoints)?;
-    PipelinedClient::start(&endpoints, options).map_err(|error| Failure::system("create a client", error))
+    Ok(Store::with_options(endpoints, global.timeout.into(), client_options(global))?)
 }
 
 enum Event {
@@ -121,19 +120,17 @@ fn printable(value: &[u8]) -> String {
 
 fn leader(global: &Global, name: &[u8], watch: bool) -> Result<Exit, Failure> {
     signals::exit_on_stop()?;
-    let (client, (sender, reports)) = (client(global)?, channel());
-    client
-        .run_recipe(|_, _| Observer::new(name), move |report| drop(sender.send(report)))
-        .map_err(|error| Failure::system("create a client", error))?;
+    let (store, (sender, reports)) = (connect(global)?, channel());
+    store.run_recipe(|_| Observer::new(name), move |report| drop(sender.send(report)))?;
     let mut clock = Clock::default();
     let limit = clock.now() + global.timeout;
-    let (mut is_known, mut trouble) = (false, "no member answered in time".to_owned());
+    let (mut is_known, mut last_error) = (false, "no member answered in time".to_owned());
     loop {
         let now = clock.now();
         let report = match reports.recv_timeout(until(now, if is_known { now + CLUSTER_CHECK_INTERVAL } else { limit }))
         {
             Err(RecvTimeoutError::Timeout) if is_known => {
-                Requests { client: &client, timeout: global.timeout }.check_cluster()?;
+                check_cluster(&store)?;
                 continue;
             }
             report => report.ok(),
@@ -142,11 +139,11 @@ fn leader(global: &Global, name: &[u8], watch: bool) -> Result<Exit, Failure> {
             Some(Report::Leader(leader)) => election::print(global, name, leader.as_ref())?,
             Some(Report::Ended(End::Failed(why))) => return Err(Failure::new(Exit::NotDone, why)),
             Some(Report::Repeating { why }) => {
-                trouble = why;
+                last_error = why;
                 continue;
             }
             Some(_) => continue,
-            None => return Err(Failure::new(Exit::Unreachable, trouble)),
+            None => return Err(Failure::new(Exit::Unreachable, last_error)),
         };
         is_known = true;
         if !watch {

@@ -3,14 +3,14 @@
 //! So the cluster measures the period, and the clocks of the hosts do not matter. The key is read and written under the
 //! lock. The lease is granted before the run, so that the length of a run does not delay the next one.
 
-use super::requests::Requests;
+use super::requests::grant;
 use crate::{
     exit::{Exit, Failure},
     output::notice,
     shell_commands::quoted,
 };
-use iosdb_core::{ids::LeaseId, time::Span};
-use iosdb_store::Operation;
+use iosdb_client::{LeaseId, Store};
+use iosdb_core::time::Span;
 
 /// The records are not below `NAME/`, where they would block the lock.
 const PREFIX: &[u8] = b".ios/once-per/";
@@ -25,26 +25,26 @@ pub struct Period {
 
 impl Period {
     /// Fails with [`Exit::False`] if the command has already succeeded within the period.
-    pub fn begin(requests: Requests<'_>, name: &[u8], length: Span) -> Result<Self, Failure> {
+    pub fn begin(store: &Store, name: &[u8], length: Span) -> Result<Self, Failure> {
         let key = [PREFIX, name].concat();
         // The record may come from a run with a longer period.
-        if let Some(record) = requests.get(&key)?
-            && (record.lease == LeaseId::NONE || requests.age(record.lease)?.is_some_and(|age| age < ttl(length)))
+        if let Some(record) = store.get(&key)?
+            && (record.lease == LeaseId::NONE || age(store, record.lease)?.is_some_and(|age| age < ttl(length)))
         {
             let why = format!(
                 "not run: it has already succeeded in this period: {}\nto allow another run: ios delete {}",
-                super::printable(&record.value),
+                super::printable(&record.bytes),
                 quoted(&String::from_utf8_lossy(&key))
             );
             return Err(Failure::new(Exit::False, why));
         }
-        Ok(Self { key, lease: requests.grant(ttl(length))? })
+        Ok(Self { key, lease: grant(store, ttl(length))? })
     }
 
     /// Records a successful run. `holder` says who has made it.
-    pub fn record(self, requests: Requests<'_>, holder: &[u8]) -> Result<(), Failure> {
-        match requests.execute(Operation::put_with_lease(&self.key, holder, self.lease), |_| Some(())) {
-            Ok(()) => Ok(()),
+    pub fn record(self, store: &Store, holder: &[u8]) -> Result<(), Failure> {
+        match store.put_with_lease(&self.key, holder, self.lease).map_err(Failure::from) {
+            Ok(_) => Ok(()),
             Err(failure) if failure.exit == Exit::False => {
                 notice("the command has run for longer than --once-per, so the next run may begin at once");
                 Ok(())
@@ -56,10 +56,15 @@ impl Period {
         }
     }
 
-    pub fn cancel(self, requests: Requests<'_>) {
+    pub fn cancel(self, store: &Store) {
         // The lease has no key, and ends by itself if this fails.
-        let _ = requests.revoke(self.lease);
+        let _ = store.revoke(self.lease);
     }
+}
+
+/// The time since a lease was granted, or `None` if it has ended.
+fn age(store: &Store, lease: LeaseId) -> Result<Option<Span>, Failure> {
+    Ok(store.lease(lease)?.map(|lease| lease.ttl.saturating_sub(lease.remaining).into()))
 }
 
 /// With the full length, a daily job would be skipped whenever it starts a moment earlier than the day before.

@@ -4,7 +4,11 @@
 //! if it has expired meanwhile. Only if another cluster has replaced its own, the command is stopped: it could never be
 //! registered again.
 
-use super::{Event, arguments::Register, requests::Requests};
+use super::{
+    Event,
+    arguments::Register,
+    requests::{check_cluster, grant},
+};
 use crate::{
     children::{CommandEvent, Deadline, GRACE_MAX, Launcher, Policy},
     exit::{Exit, Failure},
@@ -12,10 +16,9 @@ use crate::{
     output::notice,
     signals,
 };
-use iosdb_client::PipelinedClient;
-use iosdb_core::{ids::LeaseId, time::Span};
+use iosdb_client::{Compare, LeaseId, Operation, Relation, Store, Transaction};
+use iosdb_core::time::Span;
 use iosdb_net::clock::{Clock, until};
-use iosdb_store::{Compare, Keys, Operation, Outcome, Relation, Target, Transaction};
 use std::{
     os::unix::ffi::OsStrExt,
     sync::mpsc::{Receiver, RecvTimeoutError, Sender, TryRecvError, channel},
@@ -35,19 +38,18 @@ struct Registration<'a> {
 }
 
 /// Returns the command's exit code.
-pub fn run(global: &Global, client: &PipelinedClient, arguments: &Register) -> Result<i32, Failure> {
+pub fn run(global: &Global, store: &Store, arguments: &Register) -> Result<i32, Failure> {
     let launcher = Launcher::new(global, &arguments.command, Policy { grace: GRACE_MAX, allows_daemons: false })?;
     let (sender, events) = super::events()?;
-    let requests = Requests { client, timeout: global.timeout };
     let (key, value) = (arguments.key.as_bytes(), arguments.value.as_bytes());
     let mut registration = Registration { key, value, ttl: arguments.ttl, lease: None, is_written: false };
-    let result = registration.renew(requests).and_then(|_| {
+    let result = registration.renew(store).and_then(|_| {
         thread::scope(|scope| {
             let (_running, ended) = channel();
             let registration = &mut registration;
             let replaced = sender.clone();
             scope.spawn(move || {
-                if let Err(failure) = registration.keep(requests, &ended) {
+                if let Err(failure) = registration.keep(store, &ended) {
                     // The lease is gone with its cluster.
                     registration.lease = None;
                     drop(replaced.send(Event::Replaced(failure)));
@@ -56,8 +58,8 @@ pub fn run(global: &Global, client: &PipelinedClient, arguments: &Register) -> R
             supervise(&launcher, sender, &events)
         })
     });
-    if let Some(Err(failure)) = registration.lease.map(|lease| requests.revoke(lease)) {
-        notice(format_args!("ios: the key may stay until its time to live is over: {failure}"));
+    if let Some(Err(error)) = registration.lease.map(|lease| store.revoke(lease)) {
+        notice(format_args!("ios: the key may stay until its time to live is over: {error}"));
     }
     result
 }
@@ -94,13 +96,13 @@ fn supervise(launcher: &Launcher, sender: Sender<Event>, events: &Receiver<Event
 impl Registration<'_> {
     /// Renews the registration three times within its time to live, until the sender of `ended` is dropped. Fails
     /// if another cluster has replaced its own.
-    fn keep(&mut self, requests: Requests<'_>, ended: &Receiver<()>) -> Result<(), Failure> {
+    fn keep(&mut self, store: &Store, ended: &Receiver<()>) -> Result<(), Failure> {
         let (mut clock, interval) = (Clock::default(), Span(self.ttl.0 / 3));
         let (mut next, mut last_error) = (clock.now() + interval, None);
         while ended.recv_timeout(until(clock.now(), next)) == Err(RecvTimeoutError::Timeout) {
             let begun = clock.now();
             next = begun + interval;
-            match self.renew(requests) {
+            match self.renew(store) {
                 // The command has ended meanwhile.
                 _ if ended.try_recv() == Err(TryRecvError::Disconnected) => break,
                 Ok(has_written) => {
@@ -109,7 +111,7 @@ impl Registration<'_> {
                     }
                 }
                 Err(failure) => {
-                    requests.check_cluster()?;
+                    check_cluster(store)?;
                     next = next.min(begun + RETRY_AFTER);
                     if last_error.replace(failure.exit) != Some(failure.exit) {
                         notice(format_args!("ios: {failure}. The command runs on; trying again"));
@@ -121,33 +123,28 @@ impl Registration<'_> {
     }
 
     /// Refreshes or replaces the lease, and writes the key if needed. Returns whether it has written it.
-    fn renew(&mut self, requests: Requests<'_>) -> Result<bool, Failure> {
+    fn renew(&mut self, store: &Store) -> Result<bool, Failure> {
         let lease = match self.lease {
-            Some(lease) if requests.refresh(lease)? => lease,
+            Some(lease) if store.refresh(lease)? => lease,
             _ => {
                 (self.lease, self.is_written) = (None, false);
-                *self.lease.insert(requests.grant(self.ttl)?)
+                *self.lease.insert(grant(store, self.ttl)?)
             }
         };
         let key = self.key.escape_ascii();
         // A new lease takes the key over, for example from a run that has crashed. After that it leaves the key to
         // later writers, or two of them would overwrite each other for ever.
         if self.is_written
-            && let Some(entry) = requests.get(self.key)?
+            && let Some(entry) = store.get(self.key)?
         {
             let taken = || Failure::new(Exit::False, format!("another client has overwritten {key}"));
             return if entry.lease == lease { Ok(false) } else { Err(taken()) };
         }
-        let has_no_lease =
-            Compare { keys: Keys::One(self.key), relation: Relation::Equal, target: Target::Lease(LeaseId::NONE) };
-        let write = Transaction::default()
+        let write = Transaction::new()
             .when(Compare::present(self.key))
-            .when(has_no_lease)
+            .when(Compare::lease(self.key, Relation::Equal, LeaseId::NONE))
             .otherwise(Operation::put_with_lease(self.key, self.value, lease));
-        let is_permanent = requests.execute(write.operation(), |outcome| match outcome {
-            Outcome::Branch { held, .. } => Some(held),
-            _ => None,
-        })?;
+        let is_permanent = store.commit(&write)?.succeeded;
         if is_permanent {
             let why = format!("not done: {key} exists without a lease, and would be deleted; register another key");
             return Err(Failure::new(Exit::NotDone, why));

@@ -86,8 +86,18 @@ fn begin(connection: &mut Connection, watch: Watch<'_>, from: Revision) {
 
 /// Waits for encoded events. There are none after the timeout, or if the client's waker was used.
 fn next(connection: &mut Connection, timeout: Option<Span>) -> Result<Result<Bytes, Refusal>, Failure> {
-    Ok(match connection.client.watched(timeout).map_err(|error| Failure::system("wait for events", error))? {
-        Some(WatchEvent::Events { payload, .. }) => Ok(payload),
+    let client = &mut connection.client;
+    let mut event = client.next_watch_event();
+    if event.is_none() {
+        let limit = timeout.map(|timeout| client.now() + timeout);
+        client.turn(limit).map_err(|error| Failure::system("wait for events", error))?;
+        event = client.next_watch_event();
+    }
+    Ok(match event {
+        Some(WatchEvent::Events { watch, payload, .. }) => {
+            client.consumed(watch, payload.len());
+            Ok(payload)
+        }
         Some(WatchEvent::Ended { why: WatchEnd::Refused(refusal), .. }) => Err(refusal),
         Some(WatchEvent::Ended { why: WatchEnd::Closed, .. }) => unreachable!("the client is open"),
         None => {

@@ -6,7 +6,7 @@ use crate::fixture::{
     own_address,
     pages::transcript,
 };
-use iosdb_client::{Operation, Store};
+use iosdb_client::{Operation, Store, Transaction};
 use iosdb_core::time::Span;
 use std::{
     sync::atomic::{AtomicBool, Ordering},
@@ -20,18 +20,19 @@ fn source_of(cluster: &Cluster) -> String {
 #[test]
 fn a_store_is_copied_with_its_changes_and_leases_until_its_clients_can_switch() {
     let (from, to) = (cluster(), cluster());
-    let store = Store::new(&from.client_addresses(), Span::secs(20)).unwrap();
+    let store = Store::new(from.client_addresses(), Duration::from_secs(20)).unwrap();
     for thousand in 0..3 {
         let keys: Vec<Vec<u8>> = (0..1000).map(|key| format!("many/{thousand}/{key:04}").into_bytes()).collect();
         // A thousand of them do not fit into one reply.
         for some in keys.chunks(500) {
-            store.all(&some.iter().map(|key| Operation::put(key, &[b'v'; 2500])).collect::<Vec<_>>()).unwrap();
+            let puts = some.iter().map(|key| Operation::put(key, [b'v'; 2500]));
+            store.commit(&puts.fold(Transaction::new(), Transaction::then)).unwrap();
         }
     }
     // The source's own client keeps this lease alive, and the import does so in the copy.
     let ttl = Span::secs(4);
-    let kept = store.keep_lease(ttl).unwrap();
-    store.all(&[Operation::put_with_lease(b"kept", b"1", kept.id())]).unwrap();
+    let kept = store.keep_lease(ttl.into()).unwrap();
+    store.put_with_lease("kept", "1", kept.id()).unwrap();
     let mut import = Import::start(&to, &source_of(&from), &[]);
     import.expect("3001 keys are copied");
     let since = Instant::now();

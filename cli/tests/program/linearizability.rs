@@ -9,7 +9,7 @@ use iosdb_checker::{
     },
     linearize::{Verdict, judge},
 };
-use iosdb_client::BlockingClient;
+use iosdb_client::driver::Driver;
 use iosdb_core::{
     client::{ClientOptions, Outcome},
     service::Access,
@@ -132,7 +132,7 @@ impl Clients {
 /// One client with its part of the history. `kept` lists acknowledged keys that are never written again.
 struct Worker {
     number: u64,
-    client: BlockingClient,
+    client: Driver,
     clock: Clock,
     history: History,
     kept: Vec<String>,
@@ -145,7 +145,7 @@ impl Worker {
         let options = ClientOptions { try_timeout: Span::millis(500), ..Default::default() };
         Self {
             number,
-            client: BlockingClient::new(addresses, options).unwrap(),
+            client: Driver::new(addresses, options.into()).unwrap(),
             clock: Clock::default(),
             history: History::new(),
             kept: Vec::new(),
@@ -191,7 +191,7 @@ impl Worker {
         let access = if request.iter().any(Verb::writes) { Access::Write } else { Access::Read };
         let payload = encode_request(&request).unwrap();
         let id = self.history.invoke(self.clock.now().0, self.number, request.clone());
-        let outcome = self.client.submit(access, payload, Span::secs(3)).unwrap();
+        let outcome = self.client.call(access, payload, Span::secs(3)).unwrap();
         let outcome = match outcome {
             Outcome::Done { revision, reply } => store::done(&request, revision, &reply).unwrap(),
             Outcome::NotDone { .. } => history::Outcome::NotDone,

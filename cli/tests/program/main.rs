@@ -41,6 +41,7 @@ mod prototype_walkthrough;
 mod readme;
 mod recover;
 mod linearizability;
+mod rust_async;
 mod rust_claims;
 mod rust_client;
 mod service_registration;

@@ -5,13 +5,13 @@ use crate::fixture::{
     members::{join, voters},
 };
 use iosdb_client::Store;
-use iosdb_core::time::Span;
 use std::{
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
     thread::{self, JoinHandle},
+    time::Duration,
 };
 
 /// A client that counts up one key with compare-and-set. It only knows the addresses that the members have at first.
@@ -22,7 +22,7 @@ pub struct Load {
 
 impl Load {
     pub fn start(cluster: &Cluster) -> Self {
-        let store = Store::new(&cluster.client_addresses(), Span::secs(30)).unwrap();
+        let store = Store::new(cluster.client_addresses(), Duration::from_secs(30)).unwrap();
         store.put(b"count", b"0").unwrap();
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
@@ -30,7 +30,7 @@ impl Load {
             let mut count = 0u64;
             while !stopped.load(Ordering::Relaxed) {
                 let (old, new) = (count.to_string(), (count + 1).to_string());
-                assert!(store.compare_and_set(b"count", Some(old.as_bytes()), new.as_bytes()).unwrap(), "at {count}");
+                assert!(store.compare_and_set("count", old, new).unwrap(), "at {count}");
                 count += 1;
             }
             count
@@ -120,7 +120,7 @@ fn every_member_moves_to_other_ports() {
     let load = Load::start(&cluster);
     // The leader moves last, so that a client may stay on its first connection until then.
     let leader = cluster.leader();
-    let idle = Store::new(&cluster.client_addresses(), Span::secs(10)).unwrap();
+    let idle = Store::new(cluster.client_addresses(), Duration::from_secs(10)).unwrap();
     idle.put(b"idle", b"before").unwrap();
     for id in [(leader + 1) % 3, (leader + 2) % 3, leader] {
         let old = [cluster.peer_address(id), cluster.client_address(id)];

@@ -2,7 +2,7 @@
 //! dies.
 
 use crate::fixture::{Cluster, IOS, assert_success, clean, eventually};
-use iosdb_client::BlockingClient;
+use iosdb_client::driver::Driver;
 use iosdb_core::{
     client::{ClientOptions, Outcome},
     service::Access,
@@ -40,10 +40,10 @@ fn a_client_that_was_given_one_follower_survives_the_loss_of_that_follower_and_t
     let mut cluster = Cluster::start(3, "");
     let (follower, leader) = follower_and_leader(&cluster);
     let address = cluster.client_address(follower).to_string();
-    let mut client = BlockingClient::new(&[address], ClientOptions::default()).unwrap();
+    let mut client = Driver::new(&[address], ClientOptions::default().into()).unwrap();
     let mut put = |when: &str| {
         let put = Operation::put(b"A", when.as_bytes());
-        let outcome = client.submit(Access::Write, encode(&[put]).unwrap(), Span::secs(15)).unwrap();
+        let outcome = client.call(Access::Write, encode(&[put]).unwrap(), Span::secs(15)).unwrap();
         assert!(matches!(outcome, Outcome::Done { .. }), "{when}: {outcome:?}");
     };
     put("at first");

@@ -1,7 +1,7 @@
 //! Every persistence mode: a member that is killed three times has all acknowledged writes, over many log segments.
 
 use crate::fixture::{Cluster, eventually};
-use iosdb_client::BlockingClient;
+use iosdb_client::driver::Driver;
 use iosdb_core::{
     client::{ClientOptions, Outcome},
     service::Access,
@@ -26,11 +26,11 @@ fn a_member_killed_twice_reads_what_it_wrote_in_every_mode() {
             cluster.leader();
             assert_eq!(cluster.ios(&["ls"]), expected, "{name}, run {run}");
             let mut client =
-                BlockingClient::new(&[cluster.client_address(0).to_string()], ClientOptions::default()).unwrap();
+                Driver::new(&[cluster.client_address(0).to_string()], ClientOptions::default().into()).unwrap();
             for write in 0..WRITES {
                 let (key, value) = (format!("{run}/{write:02}"), format!("{write}").repeat(300));
                 let put = encode(&[Operation::put(key.as_bytes(), value.as_bytes())]).unwrap();
-                let outcome = client.submit(Access::Write, put, Span::secs(15)).unwrap();
+                let outcome = client.call(Access::Write, put, Span::secs(15)).unwrap();
                 assert!(matches!(outcome, Outcome::Done { .. }), "{name}: {outcome:?}");
                 expected += &format!("{key}, {value}\n");
             }

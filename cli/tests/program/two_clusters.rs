@@ -1,7 +1,7 @@
 //! A foreign cluster at the address of a dead member: no client mixes the two, even while other members are down.
 
 use crate::fixture::{Cluster, IOS, assert_success, clean, eventually};
-use iosdb_client::BlockingClient;
+use iosdb_client::driver::Driver;
 use iosdb_core::{
     client::{ClientOptions, Outcome},
     service::Access,
@@ -59,9 +59,9 @@ impl Drop for StopOnDrop<'_> {
 
 /// Writes values and reads each back, until `enough` is set and [`OPERATIONS`] are done.
 fn work(addresses: &[String], done: &AtomicU32, enough: &AtomicBool) {
-    let mut client = BlockingClient::new(addresses, ClientOptions::default()).unwrap();
+    let mut client = Driver::new(addresses, ClientOptions::default().into()).unwrap();
     let mut ask = |access, operation: Operation<'_>| {
-        let outcome = client.submit(access, encode(&[operation]).unwrap(), Span::secs(20)).unwrap();
+        let outcome = client.call(access, encode(&[operation]).unwrap(), Span::secs(20)).unwrap();
         let Outcome::Done { reply, .. } = outcome else { panic!("{outcome:?}") };
         done.fetch_add(1, Ordering::AcqRel);
         reply

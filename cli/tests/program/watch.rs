@@ -5,11 +5,11 @@ use crate::{
     fixture::{Cluster, eventually, pages::transcript},
 };
 use iosdb_client::Store;
-use iosdb_core::time::Span;
 use std::{
     fs,
     io::{BufRead, BufReader, Lines},
     process::{Child, ChildStderr, ChildStdout, Stdio},
+    time::Duration,
 };
 
 /// A running `ios watch`. Dropping it ends the process.
@@ -96,7 +96,7 @@ fn a_command_runs_at_the_start_and_once_for_all_changes_during_a_run() {
     assert_eq!(runs(2)[1], format!("put,conf/c,{}", first + 3));
     cluster.ios(&["delete", "conf/a"]);
     assert_eq!(runs(3)[2], format!("delete,conf/a,{}", first + 4));
-    let store = Store::new(&cluster.client_addresses(), Span::secs(20)).unwrap();
+    let store = Store::new(cluster.client_addresses(), Duration::from_secs(20)).unwrap();
     store.put(b"conf/\0", b"").unwrap();
     assert_eq!(runs(4)[3], format!(r"put,conf/\x00,{}", first + 5));
 }
@@ -141,8 +141,8 @@ fn the_transcripts_of_the_page_about_watches_are_real() {
 #[test]
 fn every_deletion_of_a_large_revision_has_its_previous_value() {
     let cluster = Cluster::start(1, "");
-    let store = Store::new(&[cluster.client_address(0)], Span::secs(15)).unwrap();
-    (0..9).for_each(|key| _ = store.put(format!("big/{key}").as_bytes(), &vec![b'v'; 600_000]).unwrap());
+    let store = Store::new([cluster.client_address(0)], Duration::from_secs(15)).unwrap();
+    (0..9).for_each(|key| _ = store.put(format!("big/{key}"), vec![b'v'; 600_000]).unwrap());
     let mut watching = Watching::start(&cluster, &["big/", "-o", "json"]);
     cluster.ios(&["txn", "delete --prefix big/"]);
     cluster.ios(&["put", "big/last", "1"]);

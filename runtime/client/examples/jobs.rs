@@ -6,9 +6,8 @@
 //! cargo run -p iosdb-client --example jobs -- ada 127.0.0.1:8080
 //! ```
 
-use iosdb_client::{Compare, Operation, Store, StoreError, Transaction};
-use iosdb_core::{ids::LeaseId, time::Span};
-use std::error::Error;
+use iosdb_client::{Compare, LeaseId, Operation, Store, StoreError, Transaction};
+use std::{error::Error, time::Duration};
 
 /// A job with its description.
 pub type Job = (Vec<u8>, Vec<u8>);
@@ -19,13 +18,13 @@ fn owner_key(job: &[u8]) -> Vec<u8> {
 
 /// Takes the first job that exists and has no owner. It stays taken until the lease ends.
 pub fn take(store: &Store, worker: &str, lease: LeaseId) -> Result<Option<Job>, StoreError> {
-    for (job, description) in store.range(b"jobs/").entries()? {
+    for (job, description) in store.range("jobs/").entries()? {
         let owner = owner_key(&job);
-        let claim = Transaction::default()
+        let claim = Transaction::new()
             .when(Compare::present(&job))
             .when(Compare::absent(&owner))
-            .then(Operation::put_with_lease(&owner, worker.as_bytes(), lease));
-        if store.commit(&claim)?.held {
+            .then(Operation::put_with_lease(&owner, worker, lease));
+        if store.commit(&claim)?.succeeded {
             return Ok(Some((job, description.bytes)));
         }
     }
@@ -36,19 +35,19 @@ pub fn take(store: &Store, worker: &str, lease: LeaseId) -> Result<Option<Job>, 
 /// have taken the job too.
 pub fn finish(store: &Store, worker: &str, job: &[u8]) -> Result<bool, StoreError> {
     let owner = owner_key(job);
-    let done = Transaction::default()
-        .when(Compare::value(&owner, worker.as_bytes()))
+    let done = Transaction::new()
+        .when(Compare::equals(&owner, worker))
         .then(Operation::delete(job))
         .then(Operation::delete(&owner));
-    Ok(store.commit(&done)?.held)
+    Ok(store.commit(&done)?.succeeded)
 }
 
 #[allow(dead_code, reason = "a test calls the rest")]
 fn main() -> Result<(), Box<dyn Error>> {
     let mut arguments = std::env::args().skip(1);
     let worker = arguments.next().ok_or("give the name of a worker, and addresses of members")?;
-    let store = Store::new(&arguments.collect::<Vec<_>>(), Span::secs(10))?;
-    let lease = store.grant(Span::secs(30))?;
+    let store = Store::new(arguments, Duration::from_secs(10))?;
+    let lease = store.grant(Duration::from_secs(30))?;
     while let Some((job, description)) = take(&store, &worker, lease)? {
         println!("{worker}: {}", String::from_utf8_lossy(&description));
         finish(&store, &worker, &job)?;

@@ -6,13 +6,12 @@
 //! ```
 
 use iosdb_client::{Store, StoreError};
-use iosdb_core::time::Span;
-use std::{collections::BTreeSet, error::Error};
+use std::{collections::BTreeSet, error::Error, time::Duration};
 
 /// Draws the next number.
 pub fn draw(store: &Store) -> Result<i64, StoreError> {
     loop {
-        match store.increment(b"tickets", 1) {
+        match store.increment("tickets", 1) {
             // The number may be drawn, but is not handed out. So numbers may be missing, but none is drawn twice.
             Err(StoreError::Unknown(_)) => {}
             result => return result,
@@ -22,7 +21,7 @@ pub fn draw(store: &Store) -> Result<i64, StoreError> {
 
 /// Each of four threads draws `each` tickets.
 pub fn run(addresses: &[String], each: usize) -> Result<BTreeSet<i64>, Box<dyn Error>> {
-    let store = Store::new(addresses, Span::secs(10))?;
+    let store = Store::new(addresses, Duration::from_secs(10))?;
     let drawn = std::thread::scope(|scope| {
         let threads: Vec<_> =
             (0..4).map(|_| scope.spawn(|| (0..each).map(|_| draw(&store)).collect::<Result<Vec<_>, _>>())).collect();

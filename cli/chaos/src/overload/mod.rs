@@ -33,10 +33,10 @@ use std::{
 
 /// The offered load of each step, as a multiple of the capacity.
 const LOADS: [f64; 5] = [0.5, 1.0, 2.0, 5.0, 10.0];
-const LEASE_TTL: Span = Span::secs(10);
+const LEASE_TTL: Duration = Duration::from_secs(10);
 const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
 /// Time limit for an answer without a bottleneck: from a new cluster, and after the last step.
-const ANSWERED_WITHIN: Span = Span::secs(60);
+const ANSWERED_WITHIN: Duration = Duration::from_secs(60);
 
 #[derive(Args, Clone, Debug)]
 pub struct BenchOverload {
@@ -121,7 +121,7 @@ fn measure(global: &Global, bench: &BenchOverload, cluster: &mut NarrowCluster) 
     cluster.limit(None)?;
     // Writes that are still queued take effect before this one.
     reader.put(b"end", b"").map_err(unanswered)?;
-    let audit = writers.audit(&reader.range(load::PREFIX.as_bytes()).keys().map_err(unanswered)?);
+    let audit = writers.audit(&reader.range(load::PREFIX).keys().map_err(unanswered)?);
     let limited = if bench.bottleneck == Bottleneck::Link { "links" } else { "disks" };
     let setup = format!("{limited} of {} Mbit/s, values of {} bytes", bench.mbits, bench.value_size);
     Ok(Report { setup: format!("{setup}, timeout {}", global.timeout), capacity, steps, audit })

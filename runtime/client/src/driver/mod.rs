@@ -1,5 +1,7 @@
-//! A client for many operations at the same time: several sessions (*lanes*), each with up to 64 writes in flight,
-//! share a few connections.
+//! The low-level client, for benchmarks and for other services than the store. It takes encoded requests, and its
+//! caller runs the event loop. Keepalives are sent only while that loop runs.
+//!
+//! A [`Driver`] has several sessions (*lanes*), each with up to 64 writes in flight. They share a few connections.
 //!
 //! ```text
 //! submit -> lane 0, 1, ..., n   one client state machine of the core each, which chooses where to send its requests
@@ -32,7 +34,7 @@ use iosdb_core::{
     },
     ids::{ClusterId, Revision},
     message::ClientResponse,
-    time::Time,
+    time::{Span, Time},
     wire::Encoder,
 };
 use iosdb_net::{
@@ -50,7 +52,14 @@ use mio::{Events, Interest, Poll, Token, Waker, net::TcpStream};
 use one_shot::{OTHER_CLUSTER, unreadable};
 use routes::Routes;
 use shared_connection::SharedConnection;
-use std::{collections::BTreeMap, io, net::SocketAddr, sync::Arc, time::Duration, vec};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    io,
+    net::SocketAddr,
+    sync::Arc,
+    time::Duration,
+    vec,
+};
 
 const TIMER: Token = Token(usize::MAX);
 const WAKER: Token = Token(usize::MAX - 1);
@@ -76,7 +85,14 @@ pub struct DriverOptions {
 
 impl Default for DriverOptions {
     fn default() -> Self {
-        Self { sessions: 1, connections: 1, client: ClientOptions::default() }
+        ClientOptions::default().into()
+    }
+}
+
+/// One session on one connection.
+impl From<ClientOptions> for DriverOptions {
+    fn from(client: ClientOptions) -> Self {
+        Self { sessions: 1, connections: 1, client }
     }
 }
 
@@ -91,7 +107,7 @@ pub struct Completion {
     pub at: Time,
 }
 
-/// A report of a watch.
+/// Changes of watched keys, or the end of a watch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum WatchEvent {
     /// Events, in order. All events of one revision are in one report.
@@ -138,7 +154,7 @@ pub struct Driver {
     lane_inputs: Vec<ClientInput>,
     out: Vec<ClientOutput>,
     completions: Vec<Completion>,
-    watch_events: Vec<WatchEvent>,
+    watch_events: VecDeque<WatchEvent>,
     /// Number of watches begun. The number of a watch names its lane.
     watches: u64,
     /// By operation, how many times it was sent, if more than once.
@@ -148,7 +164,7 @@ pub struct Driver {
     /// By address, the error of the last attempt to connect.
     connection_errors: BTreeMap<String, String>,
     /// The addresses that were passed to [`Driver::new`].
-    given: Vec<String>,
+    initial_addresses: Vec<String>,
 }
 
 /// One session: a client state machine of the core and its view of the connections.
@@ -207,13 +223,13 @@ impl Driver {
             lane_inputs: Vec::new(),
             out: Vec::new(),
             completions: Vec::new(),
-            watch_events: Vec::new(),
+            watch_events: VecDeque::new(),
             watches: 0,
             retried: BTreeMap::new(),
             read_buffer: ReadBuffer::default(),
             io_batch: IoBatch::of(BATCH_MIN),
             connection_errors: BTreeMap::new(),
-            given: addresses.to_owned(),
+            initial_addresses: addresses.to_owned(),
         })
     }
 
@@ -238,12 +254,24 @@ impl Driver {
         operation
     }
 
+    /// Submits an operation and runs the loop until it has ended, for at most `timeout`.
+    pub fn call(&mut self, ask: impl Into<Ask>, payload: Bytes, timeout: Span) -> io::Result<Outcome> {
+        let deadline = self.now() + timeout;
+        let operation = self.submit(ask, payload, deadline);
+        loop {
+            self.turn(None)?;
+            if let Some(index) = self.completions.iter().position(|completion| completion.operation == operation) {
+                return Ok(self.completions.remove(index).outcome);
+            }
+        }
+    }
+
     /// The operations finished since the last call.
     pub fn completions(&mut self) -> vec::Drain<'_, Completion> {
         self.completions.drain(..)
     }
 
-    /// Watches keys, starting at the revision `from`. [`Driver::watch_events`] returns the events.
+    /// Watches keys, starting at the revision `from`. [`Driver::next_watch_event`] returns the events.
     pub fn watch(&mut self, payload: Bytes, from: Revision) -> WatchId {
         let watch = WatchId(self.watches);
         self.watches += 1;
@@ -261,9 +289,9 @@ impl Driver {
         self.inputs.push(self.lane_of(watch), ClientInput::Unwatch { watch });
     }
 
-    /// The reports of all watches since the last call.
-    pub fn watch_events(&mut self) -> vec::Drain<'_, WatchEvent> {
-        self.watch_events.drain(..)
+    /// Takes the oldest event of any watch.
+    pub fn next_watch_event(&mut self) -> Option<WatchEvent> {
+        self.watch_events.pop_front()
     }
 
     fn lane_of(&self, watch: WatchId) -> usize {
@@ -273,10 +301,12 @@ impl Driver {
     /// Sends what can be sent, waits for an event until `limit` at the latest, and handles it. May return earlier
     /// without any finished operation.
     pub fn turn(&mut self, limit: Option<Time>) -> io::Result<()> {
+        let results = |driver: &Self| driver.completions.len() + driver.watch_events.len();
+        let before = results(self);
         self.step();
         self.flush();
         self.step();
-        self.wait(limit)?;
+        self.wait(limit, results(self) > before)?;
         self.note_readiness();
         self.attach_resolved();
         for batch in std::mem::take(&mut self.ready).chunks(BATCH_MAX) {
@@ -309,7 +339,7 @@ impl Driver {
     /// shows whether the client's own cluster still answers elsewhere.
     pub fn seems_replaced(&self) -> bool {
         self.connection_errors.values().any(|error| error.starts_with(OTHER_CLUSTER))
-            && self.given.iter().all(|address| self.connection_errors.contains_key(address))
+            && self.initial_addresses.iter().all(|address| self.connection_errors.contains_key(address))
     }
 
     /// Number of connections that exist or are being established.
@@ -327,11 +357,8 @@ impl Driver {
         lane
     }
 
-    fn wait(&mut self, limit: Option<Time>) -> io::Result<()> {
-        let busy = !self.ready.is_empty()
-            || !self.inputs.is_empty()
-            || !self.completions.is_empty()
-            || !self.watch_events.is_empty();
+    fn wait(&mut self, limit: Option<Time>, has_results: bool) -> io::Result<()> {
+        let busy = !self.ready.is_empty() || !self.inputs.is_empty() || has_results;
         let due = limit.unwrap_or(Time::NEVER).min(self.wake_at);
         let timeout = if busy {
             Some(Duration::ZERO)
@@ -422,9 +449,9 @@ impl Driver {
                 self.completions.push(Completion { operation, outcome, tries: tries.unwrap_or(1), at: now });
             }
             ClientOutput::Events { watch, next, payload } => {
-                self.watch_events.push(WatchEvent::Events { watch, next, payload });
+                self.watch_events.push_back(WatchEvent::Events { watch, next, payload });
             }
-            ClientOutput::WatchEnded { watch, why } => self.watch_events.push(WatchEvent::Ended { watch, why }),
+            ClientOutput::WatchEnded { watch, why } => self.watch_events.push_back(WatchEvent::Ended { watch, why }),
             ClientOutput::Note(ClientNote::Retried { operation, attempt }) => {
                 self.retried.insert(operation, attempt);
             }
@@ -642,7 +669,6 @@ impl Lane {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use iosdb_core::time::Span;
     use std::net::TcpListener;
 
     #[test]

@@ -1,6 +1,7 @@
-//! The recipes that run on a client's thread, such as locks. They share its sessions and connections.
+//! The recipes that run on a store's background thread, such as locks. They share its session and connections.
 
-use super::{Driver, WatchEvent};
+use super::TaskId;
+use crate::driver::{Driver, WatchEvent};
 use iosdb_core::{
     client::{OperationId, Outcome, WatchId},
     time::Time,
@@ -9,11 +10,11 @@ use iosdb_store::recipes::{End, Recipe, RecipeInput, RecipeOutput, Report};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Gets the reports of a recipe. The last one is [`Report::Ended`].
-pub(super) type Tell = Box<dyn FnMut(Report) + Send>;
+pub(super) type OnReport = Box<dyn FnMut(Report) + Send>;
 
 struct Running {
     recipe: Box<dyn Recipe + Send>,
-    tell: Tell,
+    on_report: OnReport,
     /// The driver's number of the open watch.
     watch: Option<WatchId>,
     /// The deadline that is listed in [`Recipes::deadlines`].
@@ -23,29 +24,29 @@ struct Running {
 
 #[derive(Default)]
 pub(super) struct Recipes {
-    running: BTreeMap<u64, Running>,
+    running: BTreeMap<TaskId, Running>,
     /// By pending operation of the driver: the recipe, and the recipe's own number.
-    requests: BTreeMap<OperationId, (u64, OperationId)>,
+    requests: BTreeMap<OperationId, (TaskId, OperationId)>,
     /// The same for open watches.
-    watches: BTreeMap<WatchId, (u64, WatchId)>,
-    deadlines: BTreeSet<(Time, u64)>,
-    inputs: VecDeque<(u64, RecipeInput)>,
+    watches: BTreeMap<WatchId, (TaskId, WatchId)>,
+    deadlines: BTreeSet<(Time, TaskId)>,
+    inputs: VecDeque<(TaskId, RecipeInput)>,
 }
 
 impl Recipes {
-    pub fn begin(&mut self, number: u64, recipe: Box<dyn Recipe + Send>, tell: Tell) {
-        self.running.insert(number, Running { recipe, tell, watch: None, deadline: None, has_ended: false });
-        self.input(number, RecipeInput::Wake);
+    pub fn start(&mut self, id: TaskId, recipe: Box<dyn Recipe + Send>, on_report: OnReport) {
+        self.running.insert(id, Running { recipe, on_report, watch: None, deadline: None, has_ended: false });
+        self.input(id, RecipeInput::Wake);
     }
 
     /// Queues an input. [`Recipes::advance`] processes it.
-    pub fn input(&mut self, number: u64, input: RecipeInput) {
-        self.inputs.push_back((number, input));
+    pub fn input(&mut self, id: TaskId, input: RecipeInput) {
+        self.inputs.push_back((id, input));
     }
 
     /// Asks all recipes to end and to leave nothing behind.
     pub fn release_all(&mut self) {
-        self.inputs.extend(self.running.keys().map(|number| (*number, RecipeInput::Release)));
+        self.inputs.extend(self.running.keys().map(|id| (*id, RecipeInput::Release)));
     }
 
     pub fn are_finished(&self) -> bool {
@@ -59,23 +60,23 @@ impl Recipes {
 
     /// An operation has ended. Those of others are ignored.
     pub fn completed(&mut self, operation: OperationId, outcome: Outcome) {
-        if let Some((number, request)) = self.requests.remove(&operation) {
-            self.input(number, RecipeInput::Outcome { request, outcome });
+        if let Some((id, request)) = self.requests.remove(&operation) {
+            self.input(id, RecipeInput::Outcome { request, outcome });
         }
     }
 
     /// A watch has reported something. Those of others are ignored.
-    pub fn watched(&mut self, driver: &mut Driver, watched: WatchEvent) {
-        let (WatchEvent::Events { watch, .. } | WatchEvent::Ended { watch, .. }) = watched;
-        let Some((number, own)) = self.watches.get(&watch).copied() else { return };
-        match watched {
+    pub fn watch_event(&mut self, driver: &mut Driver, event: WatchEvent) {
+        let (WatchEvent::Events { watch, .. } | WatchEvent::Ended { watch, .. }) = event;
+        let Some((id, own)) = self.watches.get(&watch).copied() else { return };
+        match event {
             WatchEvent::Events { payload, .. } => {
                 driver.consumed(watch, payload.len());
-                self.input(number, RecipeInput::Events { watch: own, payload });
+                self.input(id, RecipeInput::Events { watch: own, payload });
             }
             WatchEvent::Ended { .. } => {
                 self.watches.remove(&watch);
-                self.input(number, RecipeInput::WatchEnded { watch: own });
+                self.input(id, RecipeInput::WatchEnded { watch: own });
             }
         }
     }
@@ -87,25 +88,25 @@ impl Recipes {
         }
         let now = driver.now();
         let due = self.deadlines.iter().take_while(|(at, _)| *at <= now);
-        self.inputs.extend(due.map(|(_, number)| (*number, RecipeInput::Wake)));
-        while let Some((number, input)) = self.inputs.pop_front() {
-            self.step(driver, number, input);
+        self.inputs.extend(due.map(|(_, id)| (*id, RecipeInput::Wake)));
+        while let Some((id, input)) = self.inputs.pop_front() {
+            self.step(driver, id, input);
         }
     }
 
-    fn step(&mut self, driver: &mut Driver, number: u64, input: RecipeInput) {
-        let Some(running) = self.running.get_mut(&number) else { return };
+    fn step(&mut self, driver: &mut Driver, id: TaskId, input: RecipeInput) {
+        let Some(running) = self.running.get_mut(&id) else { return };
         let (mut out, mut is_finished) = (Vec::new(), false);
         running.recipe.step(driver.now(), input, &mut out);
         for output in out {
             match output {
                 RecipeOutput::Submit { request, ask, payload, deadline } => {
-                    self.requests.insert(driver.submit(ask, payload, deadline), (number, request));
+                    self.requests.insert(driver.submit(ask, payload, deadline), (id, request));
                 }
                 RecipeOutput::Watch { watch, payload, from } => {
                     let own = driver.watch(payload, from);
                     running.watch = Some(own);
-                    self.watches.insert(own, (number, watch));
+                    self.watches.insert(own, (id, watch));
                 }
                 RecipeOutput::EndWatch { .. } => {
                     if let Some(watch) = running.watch.take() {
@@ -115,26 +116,26 @@ impl Recipes {
                 }
                 RecipeOutput::Report(report) => {
                     running.has_ended |= matches!(report, Report::Ended(_));
-                    (running.tell)(report);
+                    (running.on_report)(report);
                 }
                 RecipeOutput::Finished => is_finished = true,
             }
         }
         let deadline = running.recipe.deadline().filter(|_| !is_finished);
         let listed = std::mem::replace(&mut running.deadline, deadline);
-        self.deadlines.extend(deadline.map(|at| (at, number)));
+        self.deadlines.extend(deadline.map(|at| (at, id)));
         if let Some(at) = listed.filter(|_| listed != deadline) {
-            self.deadlines.remove(&(at, number));
+            self.deadlines.remove(&(at, id));
         }
         if is_finished {
-            self.running.remove(&number);
+            self.running.remove(&id);
         }
     }
 
-    /// The client's loop ends, for this reason. Leases end by themselves.
-    pub fn abandon(self, why: &str) {
-        for mut running in self.running.into_values().filter(|running| !running.has_ended) {
-            (running.tell)(Report::Ended(End::Failed(why.to_owned())));
+    /// Ends all recipes without a request, because the thread stops. Their leases expire by themselves.
+    pub fn abandon(&mut self, why: &str) {
+        for running in self.running.values_mut().filter(|running| !running.has_ended) {
+            (running.on_report)(Report::Ended(End::Failed(why.to_owned())));
         }
     }
 }

@@ -1,0 +1,143 @@
+//! Leader election: a lock whose holder publishes a value.
+
+use super::locks::{Lease, Lock, LockGuard, Proclamation, Progress, RunningRecipe};
+use crate::{error::StoreError, monitor::monitor};
+use bytes::Bytes;
+use iosdb_core::ids::Revision;
+use iosdb_store::{
+    By, Keys, Operation, Order, Outcome, Range,
+    recipes::{Leader, Observer, RecipeInput},
+};
+use std::{
+    future::poll_fn,
+    ops::Deref,
+    task::{Context, Poll, ready},
+    time::Duration,
+};
+
+/// An election. Candidates lead in the order in which they have come.
+#[derive(Clone, Debug)]
+#[must_use = "`campaign` takes part in the election"]
+pub struct Election(pub(super) Lock);
+
+impl Election {
+    /// Sets how long a leader stays the leader after it dies. The default is 10 seconds, the minimum 100 ms.
+    pub fn ttl(self, ttl: Duration) -> Self {
+        Self(self.0.ttl(ttl))
+    }
+
+    /// Limits the wait of [`Election::campaign`], as [`Lock::within`] does for a lock.
+    pub fn within(self, limit: Duration) -> Self {
+        Self(self.0.within(limit))
+    }
+
+    /// Waits until this client is the leader. Others then see `value`. Dropping the future withdraws the candidate.
+    pub async fn campaign(&self, value: impl AsRef<[u8]>) -> Result<Leadership, StoreError> {
+        let mut lock = self.0.clone();
+        lock.target.value = Bytes::copy_from_slice(value.as_ref());
+        lock.acquire().await.map(Leadership)
+    }
+
+    /// The current leader, if there is one. If the name holds other data, the error is that of [`Election::campaign`].
+    pub async fn leader(&self) -> Result<Option<Leader>, StoreError> {
+        let name = &self.0.target.name[..];
+        let (prefix, mut end) = ([name, b"/"].concat(), Vec::new());
+        let order = Order { by: By::Created, descending: false };
+        let oldest = Range { order, limit: 1, ..Range::new(Keys::with_prefix(&prefix, b"", &mut end)) };
+        let leader = self.0.store.execute(Operation::Range(oldest), |_, outcome| match outcome {
+            Outcome::Found(found) => Some(found.first().map(|pair| Leader::of(name, &pair)).transpose()),
+            _ => None,
+        });
+        leader.await?.map_err(StoreError::NotObtained)
+    }
+
+    /// Follows the election: the current leader, and then each later one.
+    pub fn observe(&self) -> Result<Leaders, StoreError> {
+        let recipe = RunningRecipe::start(&self.0.store, Progress::default(), |_| Observer::new(&self.0.target.name))?;
+        Ok(Leaders { recipe, has_ended: false })
+    }
+}
+
+/// The leadership of an election. Dropping it resigns in the background.
+#[derive(Debug)]
+#[must_use = "dropping the leadership resigns"]
+pub struct Leadership(pub(crate) LockGuard);
+
+impl Leadership {
+    /// Replaces the value that others see, and returns the revision of the write. After an error other than
+    /// [`StoreError::Lost`], this client still leads, with the previous value.
+    pub async fn proclaim(&self, value: impl AsRef<[u8]>) -> Result<Revision, StoreError> {
+        self.0.lease.proclaim(value.as_ref(), self.token()).await
+    }
+
+    /// Lets the next candidate lead. Returns whether this client was the leader until now.
+    pub async fn resign(self) -> bool {
+        self.0.release().await
+    }
+}
+
+impl Deref for Leadership {
+    type Target = LockGuard;
+
+    fn deref(&self) -> &LockGuard {
+        &self.0
+    }
+}
+
+impl Lease {
+    /// Replaces the value of the key that was created at this revision. Proclamations take turns.
+    pub(crate) async fn proclaim(&self, value: &[u8], created: Revision) -> Result<Revision, StoreError> {
+        let start = |progress: &mut Progress| {
+            if progress.proclamation.is_some() {
+                return None;
+            }
+            let (result, finished) = monitor(None);
+            if progress.holding.is_none() {
+                result.update(|result| *result = Some(Err(StoreError::Lost)));
+            } else if progress.value == value {
+                result.update(|result| *result = Some(Ok(progress.proclaimed.unwrap_or(created))));
+            } else {
+                let value = Bytes::copy_from_slice(value);
+                progress.proclamation = Some(Proclamation { value: value.clone(), result });
+                self.recipe.input(RecipeInput::Proclaim { value });
+            }
+            Some(finished)
+        };
+        let finished = self.recipe.progress.wait(start).await.ok_or(StoreError::Lost)?;
+        finished.wait(Option::take).await.unwrap_or(Err(StoreError::Lost))
+    }
+}
+
+/// The leaders of an election, and `None` whenever there is none. It is a `Stream`. A slow reader gets only the latest
+/// leader.
+#[derive(Debug)]
+pub struct Leaders {
+    recipe: RunningRecipe,
+    has_ended: bool,
+}
+
+impl Leaders {
+    /// Waits until the leader or its value changes. The first call returns the current leader.
+    pub async fn next(&mut self) -> Option<Result<Option<Leader>, StoreError>> {
+        poll_fn(|context| self.poll_leader(context)).await
+    }
+
+    fn poll_leader(&mut self, context: &Context<'_>) -> Poll<Option<Result<Option<Leader>, StoreError>>> {
+        if self.has_ended {
+            return Poll::Ready(None);
+        }
+        let take = |progress: &mut Progress| progress.leader.take().map(Ok).or_else(|| progress.error().map(Err));
+        let leader = ready!(self.recipe.progress.poll(context, take)).unwrap_or(Err(StoreError::CLOSED));
+        self.has_ended = leader.is_err();
+        Poll::Ready(Some(leader))
+    }
+}
+
+#[cfg(feature = "tokio")]
+impl futures_core::Stream for Leaders {
+    type Item = Result<Option<Leader>, StoreError>;
+
+    fn poll_next(self: std::pin::Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.get_mut().poll_leader(context)
+    }
+}

@@ -1,0 +1,303 @@
+//! Locks, semaphores, and leases that are kept alive. Their recipes run on the background thread, and the types here
+//! wait for the reports.
+
+use super::Store;
+use crate::{
+    entry::LeaseState,
+    error::StoreError,
+    monitor::{Monitor, Publisher, monitor},
+    transaction::Compare,
+    worker::{TaskId, Worker},
+};
+use bytes::Bytes;
+use iosdb_core::{
+    client::WhyNotDone,
+    ids::{LeaseId, Revision},
+    time::{Span, Time},
+};
+use iosdb_net::clock::Clock;
+use iosdb_store::recipes::{
+    Claim, ClaimOptions, End, Fence, Holding, Leader, PERMITS_MAX, Recipe, RecipeInput, RecipeOutput, Report, Target,
+};
+use std::{ops::Deref, sync::Arc, time::Duration};
+
+const DEFAULT_TTL: Span = Span::secs(10);
+
+/// A lock or a semaphore that is not held yet. Clients get it in the order in which they have asked.
+#[derive(Clone, Debug)]
+#[must_use = "`acquire` takes the lock"]
+pub struct Lock {
+    pub(super) store: Store,
+    pub(super) target: Target,
+    ttl: Span,
+    within: Span,
+}
+
+impl Lock {
+    pub(super) fn new(store: Store, target: Target) -> Self {
+        Self { store, target, ttl: DEFAULT_TTL, within: Span::FOREVER }
+    }
+
+    /// Sets how long the lock stays held after its holder dies. The default is 10 seconds, the minimum 100 ms.
+    pub fn ttl(self, ttl: Duration) -> Self {
+        Self { ttl: ttl.into(), ..self }
+    }
+
+    /// Waits at most this long for other holders; zero only tries. The cluster still has the store's timeout to
+    /// answer. The default is to wait for ever.
+    pub fn within(self, limit: Duration) -> Self {
+        Self { within: limit.into(), ..self }
+    }
+
+    /// Waits until the lock is held. Dropping the future leaves the queue.
+    pub async fn acquire(self) -> Result<LockGuard, StoreError> {
+        let permits = self.target.permits;
+        if !(1..=PERMITS_MAX).contains(&permits) {
+            return Err(StoreError::Invalid(format!("a semaphore has from 1 to {PERMITS_MAX} permits, not {permits}")));
+        }
+        let (lease, fence) = Lease::acquire(&self.store, Some(self.target), self.ttl, self.within).await?;
+        Ok(LockGuard { lease, fence: fence.expect("a claim with a target has a fence") })
+    }
+}
+
+/// A held lock, or permit of a semaphore. Dropping it releases the lock in the background.
+#[derive(Debug)]
+#[must_use = "dropping the guard releases the lock"]
+pub struct LockGuard {
+    pub(crate) lease: Lease,
+    pub(crate) fence: Fence,
+}
+
+impl LockGuard {
+    /// The fencing token. Each later holder of the lock has a higher one.
+    pub fn token(&self) -> Revision {
+        self.fence.token
+    }
+
+    /// The key that exists as long as the lock is held.
+    pub fn key(&self) -> &[u8] {
+        &self.fence.key
+    }
+
+    /// The condition for a transaction that must not take effect once the lock is lost.
+    pub fn condition(&self) -> Compare {
+        self.fence.compare().into()
+    }
+
+    /// Releases the lock, and waits until the next client can get it. Returns whether it was held until now.
+    pub async fn release(self) -> bool {
+        self.lease.release().await
+    }
+}
+
+impl Deref for LockGuard {
+    type Target = Lease;
+
+    fn deref(&self) -> &Lease {
+        &self.lease
+    }
+}
+
+/// A lease that is kept alive. Dropping it revokes the lease in the background.
+#[derive(Debug)]
+#[must_use = "dropping the lease revokes it"]
+pub struct Lease {
+    pub(super) recipe: RunningRecipe,
+    id: LeaseId,
+}
+
+impl Lease {
+    /// Waits until a new lease and the target are held.
+    pub(super) async fn acquire(
+        store: &Store,
+        target: Option<Target>,
+        ttl: Span,
+        within: Span,
+    ) -> Result<(Self, Option<Fence>), StoreError> {
+        let now = Clock::default().now();
+        let value = target.as_ref().map(|target| target.value.clone()).unwrap_or_default();
+        let options = ClaimOptions { target, ttl, give_up: now + within.max(store.timeout) };
+        let claim = |seed| LimitedClaim { claim: Claim::new(options, seed), limit: now + within, is_queued: false };
+        let recipe = RunningRecipe::start(store, Progress { value, ..Progress::default() }, claim)?;
+        let decided = |progress: &mut Progress| progress.holding.clone().map(Ok).or_else(|| progress.error().map(Err));
+        let Holding { lease, fence, .. } = recipe.progress.wait(decided).await.unwrap_or(Err(StoreError::CLOSED))?;
+        Ok((Self { recipe, id: lease }, fence))
+    }
+
+    /// The id with which keys are attached to the lease.
+    pub fn id(&self) -> LeaseId {
+        self.id
+    }
+
+    /// Whether the lease is held, by this client's own clock. It sends no request.
+    pub fn state(&self) -> LeaseState {
+        self.recipe.progress.read(|progress| {
+            match progress.holding.as_ref().map(|holding| holding.until.since(Clock::default().now())) {
+                None | Some(Span::ZERO) => LeaseState::Lost,
+                Some(remaining) if progress.is_at_risk => LeaseState::AtRisk(remaining.into()),
+                Some(remaining) => LeaseState::Held(remaining.into()),
+            }
+        })
+    }
+
+    /// Whether [`Lease::state`] is not [`LeaseState::Lost`].
+    pub fn is_held(&self) -> bool {
+        self.state() != LeaseState::Lost
+    }
+
+    /// Waits until the lease is lost. Use it in `select!` to stop the work that needs it.
+    pub async fn wait_until_lost(&self) {
+        self.recipe.progress.wait(|progress| progress.holding.is_none().then_some(())).await;
+    }
+
+    /// Revokes the lease and waits until its keys are deleted. Returns whether it was held until now.
+    pub async fn release(self) -> bool {
+        let was_held = self.is_held();
+        self.recipe.input(RecipeInput::Release);
+        self.recipe.progress.closed().await;
+        was_held && self.recipe.progress.read(|progress| progress.end == Some(End::Released))
+    }
+}
+
+/// A claim that gives up at `limit`, but only once the cluster has answered that others are ahead. So a limit of zero
+/// still gets a free lock.
+struct LimitedClaim {
+    claim: Claim,
+    limit: Time,
+    is_queued: bool,
+}
+
+impl Recipe for LimitedClaim {
+    fn step(&mut self, now: Time, input: RecipeInput, out: &mut Vec<RecipeOutput>) {
+        let before = out.len();
+        self.claim.step(now, input, out);
+        for output in &out[before..] {
+            match output {
+                RecipeOutput::Report(Report::Waiting { .. }) => self.is_queued = true,
+                RecipeOutput::Report(Report::Held(_) | Report::InDoubt(_) | Report::Ended(_)) => self.is_queued = false,
+                _ => {}
+            }
+        }
+        if self.is_queued && self.limit <= now {
+            self.is_queued = false;
+            let before = out.len();
+            self.claim.step(now, RecipeInput::Release, out);
+            for output in &mut out[before..] {
+                if let RecipeOutput::Report(Report::Ended(end)) = output {
+                    *end = End::GivenUp;
+                }
+            }
+        }
+    }
+
+    fn deadline(&self) -> Option<Time> {
+        Time::earlier(self.claim.deadline(), (self.is_queued && self.limit < Time::NEVER).then_some(self.limit))
+    }
+}
+
+/// A recipe on the background thread. Dropping it releases what the recipe holds or waits for.
+#[derive(Debug)]
+pub(super) struct RunningRecipe {
+    worker: Arc<Worker>,
+    id: TaskId,
+    /// It closes when the recipe has finished.
+    pub progress: Monitor<Progress>,
+}
+
+impl RunningRecipe {
+    pub fn start<R: Recipe + Send + 'static>(
+        store: &Store,
+        progress: Progress,
+        make: impl FnOnce(u64) -> R,
+    ) -> Result<Self, StoreError> {
+        let (publisher, progress) = monitor(progress);
+        let reporter = Reporter(publisher);
+        let id = store.worker.run_recipe(make, move |report| reporter.report(report))?;
+        Ok(Self { worker: store.worker.clone(), id, progress })
+    }
+
+    pub fn input(&self, input: RecipeInput) {
+        self.worker.recipe_input(self.id, input);
+    }
+}
+
+impl Drop for RunningRecipe {
+    fn drop(&mut self) {
+        self.input(RecipeInput::Release);
+    }
+}
+
+/// Ends the claim when it is dropped. So even after a panic of the background thread, no lock seems to be held.
+struct Reporter(Publisher<Progress>);
+
+impl Reporter {
+    fn report(&self, report: Report) {
+        self.0.update(|progress| progress.apply(report));
+    }
+}
+
+impl Drop for Reporter {
+    fn drop(&mut self) {
+        self.0.update(|progress| (progress.holding, progress.proclamation) = (None, None));
+    }
+}
+
+/// The sum of a recipe's reports.
+#[derive(Debug, Default)]
+pub(super) struct Progress {
+    /// Set while the claim is held.
+    pub holding: Option<Holding>,
+    is_at_risk: bool,
+    /// What the claim has last waited for, as a sentence.
+    blocked_by: Option<String>,
+    /// The value of the claim's key, and the revision of the last proclamation that has changed it.
+    pub value: Bytes,
+    pub proclaimed: Option<Revision>,
+    /// The proclamation in progress. It stays if its future is dropped, so that no other one gets its result.
+    pub proclamation: Option<Proclamation>,
+    /// The latest leader, until the observer takes it.
+    pub leader: Option<Option<Leader>>,
+    end: Option<End>,
+}
+
+#[derive(Debug)]
+pub(super) struct Proclamation {
+    pub value: Bytes,
+    pub result: Publisher<Option<Result<Revision, StoreError>>>,
+}
+
+impl Progress {
+    fn apply(&mut self, report: Report) {
+        match report {
+            Report::Waiting { behind } => self.blocked_by = Some(format!("\"{}\" is ahead", behind.escape_ascii())),
+            Report::Repeating { why } => self.blocked_by = Some(why),
+            Report::Held(holding) => (self.holding, self.is_at_risk) = (Some(holding), false),
+            Report::InDoubt(holding) => (self.holding, self.is_at_risk) = (Some(holding), true),
+            Report::Proclaimed { revision } => self.finish_proclamation(Ok(revision)),
+            Report::NotProclaimed { why } => {
+                self.finish_proclamation(Err(StoreError::NotDone(WhyNotDone::Refused(why))))
+            }
+            Report::Leader(leader) => self.leader = Some(leader),
+            Report::Ended(end) => (self.holding, self.proclamation, self.end) = (None, None, Some(end)),
+        }
+    }
+
+    fn finish_proclamation(&mut self, outcome: Result<Revision, StoreError>) {
+        let Some(Proclamation { value, result }) = self.proclamation.take() else { return };
+        if let Ok(revision) = outcome {
+            (self.value, self.proclaimed) = (value, Some(revision));
+        }
+        result.update(|result| *result = Some(outcome));
+    }
+
+    /// The error for a caller that still waits, once the recipe has ended.
+    pub fn error(&self) -> Option<StoreError> {
+        Some(StoreError::NotObtained(match (self.end.as_ref()?, &self.blocked_by) {
+            (End::Released, _) => return Some(StoreError::CLOSED),
+            (End::Lost, _) => "it was lost again before this program could use it".to_owned(),
+            (End::Failed(why), _) => why.clone(),
+            (End::GivenUp, Some(blocked_by)) => format!("not in time: {blocked_by}"),
+            (End::GivenUp, None) => "the cluster did not answer in time".to_owned(),
+        }))
+    }
+}

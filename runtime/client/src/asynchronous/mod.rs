@@ -1,0 +1,44 @@
+//! The store for tokio, with the same methods as the blocking [`Store`](crate::Store). It needs the feature `tokio`.
+//!
+//! ```no_run
+//! # #[cfg(feature = "tokio")]
+//! # async fn run() -> Result<(), iosdb_client::StoreError> {
+//! use iosdb_client::asynchronous::Store;
+//! use std::time::Duration;
+//!
+//! let store = Store::new(["10.0.0.1:7200"], Duration::from_secs(5))?;
+//! let mut watch = store.watch("config/").await?;
+//! store.put("config/color", "blue").await?;
+//! while let Some(change) = watch.next().await {
+//!     println!("{:?}", change?);
+//! }
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! One background thread for each store and its clones does all I/O. So the futures are `Send`, run on both schedulers
+//! of tokio, and never block, and a busy runtime does not make leases expire.
+//!
+//! # Cancellation
+//! Any future may be dropped at any time, for example by `select!` or `timeout`. One that was never polled has done
+//! nothing. Otherwise:
+//!
+//! | dropped future | effect |
+//! | --- | --- |
+//! | a write | the outcome is [unknown](crate::Effect::Unknown): it is executed at most once, perhaps after later writes |
+//! | a read | none |
+//! | [`Lock::acquire`], [`Election::campaign`] | the client leaves the queue, or releases the lock if it has just got it |
+//! | [`Watch::next`], [`Leaders::next`] | none: the next call returns the item |
+//! | `release`, `resign`, [`Store::close`] | it completes in the background |
+//!
+//! Other calls are not affected.
+
+mod elections;
+mod locks;
+mod store;
+mod watch;
+
+pub use elections::{Election, Leaders, Leadership};
+pub use locks::{Lease, Lock, LockGuard};
+pub use store::{Range, Store};
+pub use watch::Watch;

@@ -1,0 +1,362 @@
+//! The methods of the store. The blocking store calls them too.
+
+use super::{Election, Lease, Lock, Watch};
+use crate::{
+    entry::{Entry, LeaseInfo, Value, entries},
+    error::StoreError,
+    transaction::{Committed, Compare, Transaction},
+    worker::Worker,
+};
+use bytes::Bytes;
+use iosdb_core::{
+    client::{self, ClientOptions},
+    ids::{LeaseId, Revision},
+    time::Span,
+};
+use iosdb_store::{
+    self as store, Found, Keys, List, Operation, Outcome, Part, Problem, Reply,
+    codec::encode_list,
+    paging::{is_cut, rest},
+    recipes::{Recipe, Report, Target},
+    request::check,
+};
+use std::{sync::Arc, time::Duration};
+
+/// The key-value store of one cluster. Clones are cheap, and share one session. Reads are linearizable.
+///
+/// The [module](super) explains what happens when a future is dropped.
+#[derive(Clone, Debug)]
+pub struct Store {
+    pub(super) worker: Arc<Worker>,
+    pub(super) timeout: Span,
+}
+
+impl Store {
+    /// Creates a client. `addresses` are the `host:port` of one or more members. It connects with the first call. Each
+    /// request fails after `timeout`.
+    pub fn new(addresses: impl IntoIterator<Item: ToString>, timeout: Duration) -> Result<Self, StoreError> {
+        Self::with_options(addresses, timeout, ClientOptions::default())
+    }
+
+    /// Like [`Store::new`], with other limits and retry intervals.
+    pub fn with_options(
+        addresses: impl IntoIterator<Item: ToString>,
+        timeout: Duration,
+        options: ClientOptions,
+    ) -> Result<Self, StoreError> {
+        let addresses: Vec<String> = addresses.into_iter().map(|address| address.to_string()).collect();
+        check_addresses(&addresses).map_err(StoreError::Invalid)?;
+        options.check().map_err(|error| StoreError::Invalid(error.to_string()))?;
+        Ok(Self { worker: Arc::new(Worker::start(&addresses, options)?), timeout: timeout.into() })
+    }
+
+    /// A clone whose requests have another timeout.
+    #[must_use]
+    pub fn with_timeout(&self, timeout: Duration) -> Self {
+        Self { worker: self.worker.clone(), timeout: timeout.into() }
+    }
+
+    /// Reads a key. Returns `None` if it does not exist.
+    pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>, StoreError> {
+        self.execute(Operation::get(key.as_ref()), |_, outcome| match outcome {
+            Outcome::Found(found) => Some(found.first().map(Value::of)),
+            _ => None,
+        })
+        .await
+    }
+
+    /// Writes a key and returns the revision of the write.
+    pub async fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<Revision, StoreError> {
+        self.put_with_lease(key, value, LeaseId::NONE).await
+    }
+
+    /// Writes a key that is deleted when the lease ends.
+    pub async fn put_with_lease(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+        lease: LeaseId,
+    ) -> Result<Revision, StoreError> {
+        let put = Operation::put_with_lease(key.as_ref(), value.as_ref(), lease);
+        self.execute(put, |revision, outcome| matches!(outcome, Outcome::Written { .. }).then_some(revision)).await
+    }
+
+    /// Writes a key if it does not exist. Returns whether it wrote.
+    pub async fn put_if_absent(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<bool, StoreError> {
+        let put = Operation::put(key.as_ref(), value.as_ref());
+        Ok(self.commit(&Transaction::new().when(Compare::absent(&key)).then(put)).await?.succeeded)
+    }
+
+    /// Writes a key if its value is `expected`. Returns whether it wrote.
+    pub async fn compare_and_set(
+        &self,
+        key: impl AsRef<[u8]>,
+        expected: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+    ) -> Result<bool, StoreError> {
+        let put = Operation::put(key.as_ref(), value.as_ref());
+        Ok(self.commit(&Transaction::new().when(Compare::equals(&key, expected)).then(put)).await?.succeeded)
+    }
+
+    /// Deletes a key. Returns whether it existed.
+    pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<bool, StoreError> {
+        Ok(self.execute(Operation::delete(key.as_ref()), deleted_count).await? > 0)
+    }
+
+    /// Adds to a value that is a decimal number, and returns the sum. A missing key counts as 0.
+    pub async fn increment(&self, key: impl AsRef<[u8]>, by: i64) -> Result<i64, StoreError> {
+        self.execute(Operation::Increment { key: key.as_ref(), by }, |_, outcome| match outcome {
+            Outcome::Number(sum) => Some(sum),
+            _ => None,
+        })
+        .await
+    }
+
+    /// Executes a transaction atomically. It is refused with [`Problem::TooLarge`] if what it reads does not fit into
+    /// one reply.
+    pub async fn commit(&self, transaction: &Transaction) -> Result<Committed, StoreError> {
+        let request = Bytes::from(encode_list(&[transaction.operation()]));
+        let (revision, reply) = self.send(request.clone()).await?;
+        let outcome = decode(&reply)?;
+        if is_cut(List::new(&request), std::slice::from_ref(&outcome)) {
+            return Err(StoreError::Refused(Problem::TooLarge));
+        }
+        Committed::of(revision, &outcome).ok_or(StoreError::UnexpectedReply)
+    }
+
+    /// Selects the keys that begin with `prefix`, to read, count or delete them.
+    pub fn range(&self, prefix: impl AsRef<[u8]>) -> Range {
+        let mut end = Vec::new();
+        let is_bounded = matches!(Keys::with_prefix(prefix.as_ref(), b"", &mut end), Keys::Between(..));
+        Range { end: is_bounded.then_some(end), ..self.between(prefix, "") }
+    }
+
+    /// Selects the keys from `first` up to, but not including, `end`.
+    pub fn between(&self, first: impl AsRef<[u8]>, end: impl AsRef<[u8]>) -> Range {
+        let (first, end) = (first.as_ref().to_vec(), Some(end.as_ref().to_vec()));
+        Range { store: self.clone(), first, end, at: Revision(0), limit: u32::MAX }
+    }
+
+    /// Watches the keys that begin with `prefix`, from the first change after this call. To miss no change, call this
+    /// first and then read the keys.
+    pub async fn watch(&self, prefix: impl AsRef<[u8]>) -> Result<Watch, StoreError> {
+        let count = Operation::count(Keys::One(prefix.as_ref()));
+        let current = self.execute(count, |revision, _| Some(revision)).await?;
+        self.watch_from(prefix, current.next())
+    }
+
+    /// Watches the keys that begin with `prefix`, starting with the changes of this revision.
+    pub fn watch_from(&self, prefix: impl AsRef<[u8]>, revision: Revision) -> Result<Watch, StoreError> {
+        let request = store::Watch::new(Keys::with_prefix(prefix.as_ref(), b"", &mut Vec::new())).to_bytes();
+        Watch::start(self.worker.clone(), request, revision)
+    }
+
+    /// Discards the history before a revision. It can no longer be read or watched.
+    pub async fn compact(&self, revision: Revision) -> Result<(), StoreError> {
+        self.execute(Operation::Compact { revision }, done).await
+    }
+
+    /// Creates a lease that expires after `ttl` without a refresh. The minimum is 100 ms.
+    pub async fn grant(&self, ttl: Duration) -> Result<LeaseId, StoreError> {
+        self.execute(Operation::Grant { lease: LeaseId::NONE, ttl: ttl.into() }, |_, outcome| match outcome {
+            Outcome::Granted { lease, .. } => Some(lease),
+            _ => None,
+        })
+        .await
+    }
+
+    /// Restarts the time to live of a lease. Returns false if the lease has ended.
+    pub async fn refresh(&self, lease: LeaseId) -> Result<bool, StoreError> {
+        let leases = encode_list(&[lease]);
+        self.execute(Operation::Refresh { leases: List::new(&leases) }, |_, outcome| match outcome {
+            Outcome::Refreshed(ttls) => ttls.items().next().map(|ttl| ttl > Span::ZERO),
+            _ => None,
+        })
+        .await
+    }
+
+    /// Ends a lease and deletes its keys. Returns false if it had ended before.
+    pub async fn revoke(&self, lease: LeaseId) -> Result<bool, StoreError> {
+        Ok(if_lease_exists(self.execute(Operation::Revoke { lease }, done).await)?.is_some())
+    }
+
+    /// The times and keys of a lease, or `None` if it has ended.
+    pub async fn lease(&self, lease: LeaseId) -> Result<Option<LeaseInfo>, StoreError> {
+        let info = self.execute(Operation::ShowLease { lease, keys: true }, |_, outcome| {
+            let Outcome::Lease { ttl, left, keys, .. } = outcome else { return None };
+            Some(LeaseInfo { ttl: ttl.into(), remaining: left.into(), keys: keys.items().map(Vec::from).collect() })
+        });
+        if_lease_exists(info.await)
+    }
+
+    /// Creates a lease and keeps it alive until the result is dropped. If this process dies, the lease and its keys
+    /// stay for `ttl`. The minimum is 100 ms.
+    pub async fn keep_lease(&self, ttl: Duration) -> Result<Lease, StoreError> {
+        Ok(Lease::acquire(self, None, ttl.into(), self.timeout).await?.0)
+    }
+
+    /// The lock with this name. `ios lock` and `etcdctl lock` take the same locks.
+    pub fn lock(&self, name: impl AsRef<[u8]>) -> Lock {
+        self.semaphore(name, 1)
+    }
+
+    /// A lock with up to `permits` holders at a time, from 1 to 1000. All clients must give the same number.
+    pub fn semaphore(&self, name: impl AsRef<[u8]>, permits: u32) -> Lock {
+        Lock::new(self.clone(), Target::semaphore(name.as_ref().to_vec(), permits))
+    }
+
+    /// The election with this name. `ios elect` and `etcdctl elect` take part in the same elections.
+    pub fn election(&self, name: impl AsRef<[u8]>) -> Election {
+        Election(self.lock(name))
+    }
+
+    /// Runs a recipe of the crate `iosdb-store` until it finishes or the store closes. `make` gets a random seed.
+    /// `on_report` runs on the background thread, so it must not block.
+    pub fn run_recipe<R: Recipe + Send + 'static>(
+        &self,
+        make: impl FnOnce(u64) -> R,
+        on_report: impl FnMut(Report) + Send + 'static,
+    ) -> Result<(), StoreError> {
+        self.worker.run_recipe(make, on_report).map(drop)
+    }
+
+    /// Whether another cluster answers at the addresses, as after a restore. Watches and locks would wait for ever for
+    /// their own cluster, so a program that gets `true`, and then an error from a read, needs a new store.
+    pub fn seems_replaced(&self) -> bool {
+        self.worker.seems_replaced()
+    }
+
+    /// Finishes the requests of all clones, releases their locks and kept leases, and ends the session, within the
+    /// timeout. Later calls fail.
+    ///
+    /// Dropping the last clone, guard and watch does the same in the background, unless the process exits first.
+    pub async fn close(self) {
+        self.worker.close(self.timeout).await;
+    }
+
+    /// Executes one operation. `convert` returns `None` for an outcome that does not fit it.
+    pub(super) async fn execute<T>(
+        &self,
+        operation: Operation<'_>,
+        convert: impl FnOnce(Revision, Outcome<'_>) -> Option<T>,
+    ) -> Result<T, StoreError> {
+        let (revision, reply) = self.send(encode_list(&[operation]).into()).await?;
+        convert(revision, decode(&reply)?).ok_or(StoreError::UnexpectedReply)
+    }
+
+    async fn send(&self, request: Bytes) -> Result<(Revision, Bytes), StoreError> {
+        let access = check(&request).map_err(|error| StoreError::Invalid(error.to_string()))?;
+        match self.worker.call(access.into(), request, self.timeout).await? {
+            client::Outcome::Done { revision, reply } => Ok((revision, reply)),
+            client::Outcome::NotDone { why } => Err(StoreError::NotDone(why)),
+            client::Outcome::Unknown { why } => Err(StoreError::Unknown(why)),
+        }
+    }
+}
+
+/// A range of keys. A long result takes several requests, which all read the same revision.
+#[derive(Clone, Debug)]
+#[must_use = "`entries`, `keys`, `count` or `delete` sends the request"]
+pub struct Range {
+    store: Store,
+    first: Vec<u8>,
+    end: Option<Vec<u8>>,
+    /// Zero stands for the current revision.
+    at: Revision,
+    limit: u32,
+}
+
+impl Range {
+    /// Reads the keys as they were at this revision.
+    pub fn at(self, revision: Revision) -> Self {
+        Self { at: revision, ..self }
+    }
+
+    /// Reads or deletes at most this many keys, the first ones in order.
+    pub fn limit(self, limit: u32) -> Self {
+        Self { limit, ..self }
+    }
+
+    /// Reads keys and values, in the order of the keys.
+    pub async fn entries(self) -> Result<Vec<Entry>, StoreError> {
+        let mut all = Vec::new();
+        self.read_pages(Part::Entries, |found| all.extend(entries(found))).await?;
+        Ok(all)
+    }
+
+    /// Reads the keys, in order.
+    pub async fn keys(self) -> Result<Vec<Vec<u8>>, StoreError> {
+        let mut keys = Vec::new();
+        self.read_pages(Part::Keys, |found| keys.extend(found.pairs.items().map(|pair| pair.key.to_vec()))).await?;
+        Ok(keys)
+    }
+
+    /// The number of keys.
+    pub async fn count(self) -> Result<u64, StoreError> {
+        let mut count = 0;
+        self.read_pages(Part::Count, |found| count += found.count).await?;
+        Ok(count)
+    }
+
+    /// Deletes the keys atomically, and returns their number.
+    pub async fn delete(self) -> Result<u64, StoreError> {
+        if self.at != Revision(0) {
+            return Err(StoreError::Invalid("keys cannot be deleted at a past revision; leave out `at`".to_owned()));
+        }
+        let delete = Operation::Delete { keys: self.bounds(), limit: self.limit, previous: false };
+        self.store.execute(delete, deleted_count).await
+    }
+
+    fn bounds(&self) -> Keys<'_> {
+        self.end.as_ref().map_or(Keys::From(&self.first), |end| Keys::Between(&self.first, end))
+    }
+
+    async fn read_pages(&self, part: Part, mut on_page: impl FnMut(&Found<'_>)) -> Result<(), StoreError> {
+        let range = store::Range { at: self.at, limit: self.limit, part, ..store::Range::new(self.bounds()) };
+        let (mut next, mut first_revision) = (Some(Bytes::from(encode_list(&[Operation::Range(range)]))), None);
+        while let Some(request) = next {
+            let (revision, reply) = self.store.send(request.clone()).await?;
+            let Outcome::Found(found) = decode(&reply)? else { return Err(StoreError::UnexpectedReply) };
+            on_page(&found);
+            next = rest(&request, *first_revision.get_or_insert(revision), &reply);
+        }
+        Ok(())
+    }
+}
+
+fn check_addresses(addresses: &[String]) -> Result<(), String> {
+    let is_valid = |address: &&String| {
+        address.rsplit_once(':').is_some_and(|(host, port)| !host.contains('/') && port.parse::<u16>().is_ok())
+    };
+    match addresses.iter().find(|address| !is_valid(address)) {
+        Some(address) => Err(format!("the address \"{address}\" is not HOST:PORT, such as 10.0.0.1:7200")),
+        None if addresses.is_empty() => Err("no address is given; give the HOST:PORT of a member".to_owned()),
+        None => Ok(()),
+    }
+}
+
+fn deleted_count(_: Revision, outcome: Outcome<'_>) -> Option<u64> {
+    let Outcome::Deleted(found) = outcome else { return None };
+    Some(found.count)
+}
+
+fn done(_: Revision, outcome: Outcome<'_>) -> Option<()> {
+    (outcome == Outcome::Done).then_some(())
+}
+
+fn if_lease_exists<T>(result: Result<T, StoreError>) -> Result<Option<T>, StoreError> {
+    match result {
+        Err(StoreError::Refused(Problem::NoLease(_))) => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// Decodes the reply to a request with one operation.
+fn decode(reply: &[u8]) -> Result<Outcome<'_>, StoreError> {
+    match Reply::decode(reply) {
+        Ok(Reply::Outcomes(mut outcomes)) if outcomes.len() == 1 => Ok(outcomes.remove(0)),
+        Ok(Reply::Refused(problem)) => Err(StoreError::Refused(problem)),
+        Ok(Reply::Brief(brief)) => Err(StoreError::ReplyLost(brief)),
+        _ => Err(StoreError::UnexpectedReply),
+    }
+}

@@ -1,0 +1,104 @@
+//! The changes of keys, as a stream.
+
+use crate::{
+    driver::WatchEvent,
+    entry::{Change, Value},
+    error::StoreError,
+    monitor::Monitor,
+    worker::{TaskId, Worker},
+};
+use bytes::Bytes;
+use iosdb_core::{
+    client::{WatchEnd, WhyNotDone},
+    ids::Revision,
+};
+use iosdb_store::{Event, List};
+use std::{
+    collections::VecDeque,
+    future::poll_fn,
+    sync::Arc,
+    task::{Context, Poll, ready},
+};
+
+/// A watch yields after this many changes, so that a reader with a backlog does not starve other tasks.
+const YIELD_AFTER: u32 = 128;
+
+/// The changes of some keys, in order and each once, even across failovers. It is a `Stream`. Dropping it ends the
+/// watch.
+///
+/// The cluster sends at most 1 MiB ahead of the reader, or one revision if that is larger. The stream ends after an
+/// error: the store was closed, or the next change is compacted. In the second case, watch and read the keys again.
+#[derive(Debug)]
+pub struct Watch {
+    worker: Arc<Worker>,
+    id: TaskId,
+    batches: Monitor<VecDeque<WatchEvent>>,
+    /// The rest of the current batch.
+    changes: VecDeque<Change>,
+    since_yield: u32,
+    has_ended: bool,
+}
+
+impl Watch {
+    pub(super) fn start(worker: Arc<Worker>, request: Bytes, from: Revision) -> Result<Self, StoreError> {
+        let (id, batches) = worker.watch(request, from)?;
+        Ok(Self { worker, id, batches, changes: VecDeque::new(), since_yield: 0, has_ended: false })
+    }
+
+    /// Waits for the next change.
+    pub async fn next(&mut self) -> Option<Result<Change, StoreError>> {
+        poll_fn(|context| self.poll_change(context)).await
+    }
+
+    fn poll_change(&mut self, context: &Context<'_>) -> Poll<Option<Result<Change, StoreError>>> {
+        if self.since_yield == YIELD_AFTER {
+            self.since_yield = 0;
+            context.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        while !self.has_ended {
+            if let Some(change) = self.changes.pop_front() {
+                self.since_yield += 1;
+                return Poll::Ready(Some(Ok(change)));
+            }
+            let batch = ready!(self.batches.poll(context, VecDeque::pop_front));
+            if let Err(error) = self.decode(batch) {
+                self.has_ended = true;
+                return Poll::Ready(Some(Err(error)));
+            }
+        }
+        Poll::Ready(None)
+    }
+
+    fn decode(&mut self, batch: Option<WatchEvent>) -> Result<(), StoreError> {
+        let payload = match batch {
+            Some(WatchEvent::Events { payload, .. }) => payload,
+            Some(WatchEvent::Ended { why: WatchEnd::Refused(refusal), .. }) => {
+                return Err(StoreError::NotDone(WhyNotDone::Refused(refusal)));
+            }
+            Some(WatchEvent::Ended { why: WatchEnd::Closed, .. }) | None => return Err(StoreError::CLOSED),
+        };
+        self.worker.consumed(self.id, payload.len());
+        for event in List::<Event<'_>>::new(&payload) {
+            let Event { revision, pair, deleted, .. } = event.ok_or(StoreError::UnexpectedReply)?;
+            let value = (!deleted).then(|| Value::of(pair));
+            self.changes.push_back(Change { revision, key: pair.key.to_vec(), value });
+        }
+        Ok(())
+    }
+}
+
+#[cfg(feature = "tokio")]
+impl futures_core::Stream for Watch {
+    type Item = Result<Change, StoreError>;
+
+    fn poll_next(self: std::pin::Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.get_mut().poll_change(context)
+    }
+}
+
+impl Drop for Watch {
+    fn drop(&mut self) {
+        self.worker.unwatch(self.id);
+    }
+}

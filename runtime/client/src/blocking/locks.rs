@@ -1,0 +1,175 @@
+//! Blocking locks, semaphores, elections, and leases that are kept alive.
+
+use super::block_on;
+use crate::{asynchronous, entry::LeaseState, error::StoreError, transaction::Compare};
+use iosdb_core::ids::{LeaseId, Revision};
+use iosdb_store::recipes::{Fence, Leader};
+use std::{ops::Deref, time::Duration};
+
+/// A lock or a semaphore that is not held yet. Clients get it in the order in which they have asked.
+#[derive(Clone, Debug)]
+#[must_use = "`acquire` takes the lock"]
+pub struct Lock(pub(super) asynchronous::Lock);
+
+impl Lock {
+    /// Sets how long the lock stays held after its holder dies. The default is 10 seconds, the minimum 100 ms.
+    pub fn ttl(self, ttl: Duration) -> Self {
+        Self(self.0.ttl(ttl))
+    }
+
+    /// Waits at most this long for other holders; zero only tries. The cluster still has the store's timeout to
+    /// answer. The default is to wait for ever.
+    pub fn within(self, limit: Duration) -> Self {
+        Self(self.0.within(limit))
+    }
+
+    /// Waits until the lock is held.
+    pub fn acquire(self) -> Result<LockGuard, StoreError> {
+        block_on(self.0.acquire()).map(LockGuard::new)
+    }
+}
+
+/// A held lock, or permit of a semaphore. Dropping it releases the lock in the background.
+#[derive(Debug)]
+#[must_use = "dropping the guard releases the lock"]
+pub struct LockGuard {
+    lease: Lease,
+    fence: Fence,
+}
+
+impl LockGuard {
+    fn new(guard: asynchronous::LockGuard) -> Self {
+        Self { lease: Lease(guard.lease), fence: guard.fence }
+    }
+
+    /// The fencing token. Each later holder of the lock has a higher one.
+    pub fn token(&self) -> Revision {
+        self.fence.token
+    }
+
+    /// The key that exists as long as the lock is held.
+    pub fn key(&self) -> &[u8] {
+        &self.fence.key
+    }
+
+    /// The condition for a transaction that must not take effect once the lock is lost.
+    pub fn condition(&self) -> Compare {
+        self.fence.compare().into()
+    }
+
+    /// Releases the lock, and waits until the next client can get it. Returns whether it was held until now.
+    pub fn release(self) -> bool {
+        self.lease.release()
+    }
+}
+
+impl Deref for LockGuard {
+    type Target = Lease;
+
+    fn deref(&self) -> &Lease {
+        &self.lease
+    }
+}
+
+/// A lease that is kept alive. Dropping it revokes the lease in the background.
+#[derive(Debug)]
+#[must_use = "dropping the lease revokes it"]
+pub struct Lease(pub(super) asynchronous::Lease);
+
+impl Lease {
+    /// The id with which keys are attached to the lease.
+    pub fn id(&self) -> LeaseId {
+        self.0.id()
+    }
+
+    /// Whether the lease is held, by this client's own clock. It sends no request.
+    pub fn state(&self) -> LeaseState {
+        self.0.state()
+    }
+
+    /// Whether [`Lease::state`] is not [`LeaseState::Lost`].
+    pub fn is_held(&self) -> bool {
+        self.0.is_held()
+    }
+
+    /// Waits until the lease is lost.
+    pub fn wait_until_lost(&self) {
+        block_on(self.0.wait_until_lost());
+    }
+
+    /// Revokes the lease and waits until its keys are deleted. Returns whether it was held until now.
+    pub fn release(self) -> bool {
+        block_on(self.0.release())
+    }
+}
+
+/// An election. Candidates lead in the order in which they have come.
+#[derive(Clone, Debug)]
+#[must_use = "`campaign` takes part in the election"]
+pub struct Election(pub(super) asynchronous::Election);
+
+impl Election {
+    /// Sets how long a leader stays the leader after it dies. The default is 10 seconds, the minimum 100 ms.
+    pub fn ttl(self, ttl: Duration) -> Self {
+        Self(self.0.ttl(ttl))
+    }
+
+    /// Limits the wait of [`Election::campaign`], as [`Lock::within`] does for a lock.
+    pub fn within(self, limit: Duration) -> Self {
+        Self(self.0.within(limit))
+    }
+
+    /// Waits until this client is the leader. Others then see `value`.
+    pub fn campaign(&self, value: impl AsRef<[u8]>) -> Result<Leadership, StoreError> {
+        block_on(self.0.campaign(value)).map(|leadership| Leadership(LockGuard::new(leadership.0)))
+    }
+
+    /// The current leader, if there is one. If the name holds other data, the error is that of [`Election::campaign`].
+    pub fn leader(&self) -> Result<Option<Leader>, StoreError> {
+        block_on(self.0.leader())
+    }
+
+    /// Follows the election: the current leader, and then each later one.
+    pub fn observe(&self) -> Result<Leaders, StoreError> {
+        self.0.observe().map(Leaders)
+    }
+}
+
+/// The leadership of an election. Dropping it resigns in the background.
+#[derive(Debug)]
+#[must_use = "dropping the leadership resigns"]
+pub struct Leadership(LockGuard);
+
+impl Leadership {
+    /// Replaces the value that others see, and returns the revision of the write. After an error other than
+    /// [`StoreError::Lost`], this client still leads, with the previous value.
+    pub fn proclaim(&self, value: impl AsRef<[u8]>) -> Result<Revision, StoreError> {
+        block_on(self.0.lease.0.proclaim(value.as_ref(), self.token()))
+    }
+
+    /// Lets the next candidate lead. Returns whether this client was the leader until now.
+    pub fn resign(self) -> bool {
+        self.0.release()
+    }
+}
+
+impl Deref for Leadership {
+    type Target = LockGuard;
+
+    fn deref(&self) -> &LockGuard {
+        &self.0
+    }
+}
+
+/// The leaders of an election, and `None` whenever there is none. `next` waits until the leader or its value changes. A
+/// slow reader gets only the latest leader.
+#[derive(Debug)]
+pub struct Leaders(asynchronous::Leaders);
+
+impl Iterator for Leaders {
+    type Item = Result<Option<Leader>, StoreError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        block_on(self.0.next())
+    }
+}

@@ -1,0 +1,239 @@
+//! The blocking store, with its ranges and watches.
+
+use super::{Election, Lease, Lock, block_on};
+use crate::{
+    asynchronous,
+    entry::{Change, Entry, LeaseInfo, Value},
+    error::StoreError,
+    transaction::{Committed, Transaction},
+};
+use iosdb_core::{
+    client::ClientOptions,
+    ids::{LeaseId, Revision},
+};
+use iosdb_store::recipes::{Recipe, Report};
+use std::time::Duration;
+
+/// The key-value store of one cluster. Clones are cheap, and share one session. Reads are linearizable.
+///
+/// Each call blocks its thread until its own answer arrives. On tokio, use [`asynchronous::Store`].
+#[derive(Clone, Debug)]
+pub struct Store(asynchronous::Store);
+
+impl Store {
+    /// Creates a client. `addresses` are the `host:port` of one or more members. It connects with the first call. Each
+    /// request fails after `timeout`.
+    pub fn new(addresses: impl IntoIterator<Item: ToString>, timeout: Duration) -> Result<Self, StoreError> {
+        asynchronous::Store::new(addresses, timeout).map(Self)
+    }
+
+    /// Like [`Store::new`], with other limits and retry intervals.
+    pub fn with_options(
+        addresses: impl IntoIterator<Item: ToString>,
+        timeout: Duration,
+        options: ClientOptions,
+    ) -> Result<Self, StoreError> {
+        asynchronous::Store::with_options(addresses, timeout, options).map(Self)
+    }
+
+    /// A clone whose requests have another timeout.
+    #[must_use]
+    pub fn with_timeout(&self, timeout: Duration) -> Self {
+        Self(self.0.with_timeout(timeout))
+    }
+
+    /// Reads a key. Returns `None` if it does not exist.
+    pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>, StoreError> {
+        block_on(self.0.get(key))
+    }
+
+    /// Writes a key and returns the revision of the write.
+    pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<Revision, StoreError> {
+        block_on(self.0.put(key, value))
+    }
+
+    /// Writes a key that is deleted when the lease ends.
+    pub fn put_with_lease(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+        lease: LeaseId,
+    ) -> Result<Revision, StoreError> {
+        block_on(self.0.put_with_lease(key, value, lease))
+    }
+
+    /// Writes a key if it does not exist. Returns whether it wrote.
+    pub fn put_if_absent(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<bool, StoreError> {
+        block_on(self.0.put_if_absent(key, value))
+    }
+
+    /// Writes a key if its value is `expected`. Returns whether it wrote.
+    pub fn compare_and_set(
+        &self,
+        key: impl AsRef<[u8]>,
+        expected: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+    ) -> Result<bool, StoreError> {
+        block_on(self.0.compare_and_set(key, expected, value))
+    }
+
+    /// Deletes a key. Returns whether it existed.
+    pub fn delete(&self, key: impl AsRef<[u8]>) -> Result<bool, StoreError> {
+        block_on(self.0.delete(key))
+    }
+
+    /// Adds to a value that is a decimal number, and returns the sum. A missing key counts as 0.
+    pub fn increment(&self, key: impl AsRef<[u8]>, by: i64) -> Result<i64, StoreError> {
+        block_on(self.0.increment(key, by))
+    }
+
+    /// Executes a transaction atomically. It is refused with `TooLarge` if what it reads does not fit into
+    /// one reply.
+    pub fn commit(&self, transaction: &Transaction) -> Result<Committed, StoreError> {
+        block_on(self.0.commit(transaction))
+    }
+
+    /// Selects the keys that begin with `prefix`, to read, count or delete them.
+    pub fn range(&self, prefix: impl AsRef<[u8]>) -> Range {
+        Range(self.0.range(prefix))
+    }
+
+    /// Selects the keys from `first` up to, but not including, `end`.
+    pub fn between(&self, first: impl AsRef<[u8]>, end: impl AsRef<[u8]>) -> Range {
+        Range(self.0.between(first, end))
+    }
+
+    /// Watches the keys that begin with `prefix`, from the first change after this call. To miss no change, call this
+    /// first and then read the keys.
+    pub fn watch(&self, prefix: impl AsRef<[u8]>) -> Result<Watch, StoreError> {
+        block_on(self.0.watch(prefix)).map(Watch)
+    }
+
+    /// Watches the keys that begin with `prefix`, starting with the changes of this revision.
+    pub fn watch_from(&self, prefix: impl AsRef<[u8]>, revision: Revision) -> Result<Watch, StoreError> {
+        self.0.watch_from(prefix, revision).map(Watch)
+    }
+
+    /// Discards the history before a revision. It can no longer be read or watched.
+    pub fn compact(&self, revision: Revision) -> Result<(), StoreError> {
+        block_on(self.0.compact(revision))
+    }
+
+    /// Creates a lease that expires after `ttl` without a refresh. The minimum is 100 ms.
+    pub fn grant(&self, ttl: Duration) -> Result<LeaseId, StoreError> {
+        block_on(self.0.grant(ttl))
+    }
+
+    /// Restarts the time to live of a lease. Returns false if the lease has ended.
+    pub fn refresh(&self, lease: LeaseId) -> Result<bool, StoreError> {
+        block_on(self.0.refresh(lease))
+    }
+
+    /// Ends a lease and deletes its keys. Returns false if it had ended before.
+    pub fn revoke(&self, lease: LeaseId) -> Result<bool, StoreError> {
+        block_on(self.0.revoke(lease))
+    }
+
+    /// The times and keys of a lease, or `None` if it has ended.
+    pub fn lease(&self, lease: LeaseId) -> Result<Option<LeaseInfo>, StoreError> {
+        block_on(self.0.lease(lease))
+    }
+
+    /// Creates a lease and keeps it alive until the result is dropped. If this process dies, the lease and its keys
+    /// stay for `ttl`. The minimum is 100 ms.
+    pub fn keep_lease(&self, ttl: Duration) -> Result<Lease, StoreError> {
+        block_on(self.0.keep_lease(ttl)).map(Lease)
+    }
+
+    /// The lock with this name. `ios lock` and `etcdctl lock` take the same locks.
+    pub fn lock(&self, name: impl AsRef<[u8]>) -> Lock {
+        Lock(self.0.lock(name))
+    }
+
+    /// A lock with up to `permits` holders at a time, from 1 to 1000. All clients must give the same number.
+    pub fn semaphore(&self, name: impl AsRef<[u8]>, permits: u32) -> Lock {
+        Lock(self.0.semaphore(name, permits))
+    }
+
+    /// The election with this name. `ios elect` and `etcdctl elect` take part in the same elections.
+    pub fn election(&self, name: impl AsRef<[u8]>) -> Election {
+        Election(self.0.election(name))
+    }
+
+    /// Runs a recipe of the crate `iosdb-store` until it finishes or the store closes. `make` gets a random seed.
+    /// `on_report` runs on the background thread, so it must not block.
+    pub fn run_recipe<R: Recipe + Send + 'static>(
+        &self,
+        make: impl FnOnce(u64) -> R,
+        on_report: impl FnMut(Report) + Send + 'static,
+    ) -> Result<(), StoreError> {
+        self.0.run_recipe(make, on_report)
+    }
+
+    /// Whether another cluster answers at the addresses, as after a restore. Watches and locks would wait for ever for
+    /// their own cluster, so a program that gets `true`, and then an error from a read, needs a new store.
+    pub fn seems_replaced(&self) -> bool {
+        self.0.seems_replaced()
+    }
+
+    /// Finishes the requests of all clones, releases their locks and kept leases, and ends the session, within the
+    /// timeout. Later calls fail.
+    ///
+    /// Dropping the last clone, guard and watch does the same in the background, unless the process exits first.
+    pub fn close(self) {
+        block_on(self.0.close());
+    }
+}
+
+/// A range of keys. A long result takes several requests, which all read the same revision.
+#[derive(Clone, Debug)]
+#[must_use = "`entries`, `keys`, `count` or `delete` sends the request"]
+pub struct Range(asynchronous::Range);
+
+impl Range {
+    /// Reads the keys as they were at this revision.
+    pub fn at(self, revision: Revision) -> Self {
+        Self(self.0.at(revision))
+    }
+
+    /// Reads or deletes at most this many keys, the first ones in order.
+    pub fn limit(self, limit: u32) -> Self {
+        Self(self.0.limit(limit))
+    }
+
+    /// Reads keys and values, in the order of the keys.
+    pub fn entries(self) -> Result<Vec<Entry>, StoreError> {
+        block_on(self.0.entries())
+    }
+
+    /// Reads the keys, in order.
+    pub fn keys(self) -> Result<Vec<Vec<u8>>, StoreError> {
+        block_on(self.0.keys())
+    }
+
+    /// The number of keys.
+    pub fn count(self) -> Result<u64, StoreError> {
+        block_on(self.0.count())
+    }
+
+    /// Deletes the keys atomically, and returns their number.
+    pub fn delete(self) -> Result<u64, StoreError> {
+        block_on(self.0.delete())
+    }
+}
+
+/// The changes of some keys, in order and each once, even across failovers. `next` waits for the next change. Dropping
+/// it ends the watch.
+///
+/// The cluster sends at most 1 MiB ahead of the reader, or one revision if that is larger. The iterator ends after an
+/// error: the store was closed, or the next change is compacted. In the second case, watch and read the keys again.
+#[derive(Debug)]
+pub struct Watch(asynchronous::Watch);
+
+impl Iterator for Watch {
+    type Item = Result<Change, StoreError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        block_on(self.0.next())
+    }
+}

@@ -1,0 +1,80 @@
+//! What a store returns about keys and leases. These values own their bytes.
+
+use iosdb_core::ids::{LeaseId, Revision};
+use iosdb_store::{Found, Pair};
+use std::{borrow::Cow, time::Duration};
+
+/// A value with the metadata of its key.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Value {
+    pub bytes: Vec<u8>,
+    /// The revision at which the key was created.
+    pub created: Revision,
+    /// The revision of its last write.
+    pub modified: Revision,
+    /// The number of writes since the key was created.
+    pub version: u64,
+    /// The lease that deletes the key, or [`LeaseId::NONE`].
+    pub lease: LeaseId,
+}
+
+/// A key with its value.
+pub type Entry = (Vec<u8>, Value);
+
+/// A write or a deletion of one key.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Change {
+    pub revision: Revision,
+    pub key: Vec<u8>,
+    /// The new value; `None` if the key was deleted.
+    pub value: Option<Value>,
+}
+
+/// What the cluster knows about a lease.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct LeaseInfo {
+    /// The lease expires after this time without a refresh.
+    pub ttl: Duration,
+    /// The time until the lease expires.
+    pub remaining: Duration,
+    /// The keys that are deleted with the lease.
+    pub keys: Vec<Vec<u8>>,
+}
+
+/// What a client knows about its own lease or lock. It stops relying on a lease before the cluster expires it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum LeaseState {
+    /// It is held for at least this time, and longer if the next refresh succeeds.
+    Held(Duration),
+    /// It is still held for this time, but the cluster does not answer. Finish soon.
+    AtRisk(Duration),
+    /// Another client may hold it. Stop at once.
+    Lost,
+}
+
+impl Value {
+    /// The value as text. Bytes that are not UTF-8 become replacement characters.
+    pub fn text(&self) -> Cow<'_, str> {
+        String::from_utf8_lossy(&self.bytes)
+    }
+
+    pub(crate) fn of(pair: Pair<'_>) -> Self {
+        let Pair { value, marks, .. } = pair;
+        let (created, modified) = (marks.created, marks.modified);
+        Self { bytes: value.to_vec(), created, modified, version: marks.version, lease: marks.lease }
+    }
+}
+
+impl AsRef<[u8]> for Value {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+pub(crate) fn entries(found: &Found<'_>) -> impl Iterator<Item = Entry> {
+    found.pairs.items().map(entry)
+}
+
+pub(crate) fn entry(pair: Pair<'_>) -> Entry {
+    (pair.key.to_vec(), Value::of(pair))
+}

@@ -1,0 +1,84 @@
+//! The errors of a store, and what each says about the effect of its request.
+
+use iosdb_core::client::{WhyNotDone, WhyUnknown};
+use iosdb_store::{Brief, Problem};
+use std::{fmt, io};
+
+/// The reason why a call has failed. [`StoreError::effect`] says whether it is safe to retry.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum StoreError {
+    /// No member accepted the request, for example because of a timeout, overload or a size limit.
+    NotDone(WhyNotDone),
+    /// No member answered in time. The text lists the connection errors by address.
+    Unreachable(String),
+    /// The store refused the request, for example because its lease has expired.
+    Refused(Problem),
+    /// An argument is invalid, so nothing was sent.
+    Invalid(String),
+    /// A lock, a permit, leadership or a lease was not obtained, for this reason.
+    NotObtained(String),
+    /// This client is no longer the leader of the election.
+    Lost,
+    /// The operating system denied the client a resource, such as a thread.
+    Io(io::Error),
+    /// The request was sent, but its answer did not arrive.
+    Unknown(WhyUnknown),
+    /// The client's background thread has failed while the request was in progress.
+    Stopped,
+    /// The answer does not fit the request: the cluster replicates another service than the store.
+    UnexpectedReply,
+    /// The first reply was lost, and was too long for the cluster to keep. The retry got only this summary.
+    ReplyLost(Brief),
+}
+
+/// What a failed call has done to the store.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Effect {
+    /// The request has no effect, now or later. A retry is safe.
+    NotDone,
+    /// The request was executed exactly once. Only its results are missing.
+    Done,
+    /// The request is executed at most once, and perhaps later. Read before a retry, or make the write conditional.
+    Unknown,
+}
+
+impl StoreError {
+    /// Whether the request was executed.
+    pub fn effect(&self) -> Effect {
+        match self {
+            Self::NotDone(_)
+            | Self::Unreachable(_)
+            | Self::Refused(_)
+            | Self::Invalid(_)
+            | Self::NotObtained(_)
+            | Self::Lost
+            | Self::Io(_)
+            | Self::ReplyLost(Brief::Refused) => Effect::NotDone,
+            Self::ReplyLost(Brief::Done { .. }) => Effect::Done,
+            Self::Unknown(_) | Self::Stopped | Self::UnexpectedReply => Effect::Unknown,
+        }
+    }
+
+    pub(crate) const CLOSED: Self = Self::NotDone(WhyNotDone::Closed);
+}
+
+impl fmt::Display for StoreError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NotDone(why) => write!(f, "not done: {why}"),
+            Self::Unreachable(errors) => write!(f, "not done: no member answered in time; {errors}"),
+            Self::Refused(why) => write!(f, "not done: {why}"),
+            Self::Invalid(why) => write!(f, "not done: {why}"),
+            Self::NotObtained(why) => write!(f, "not obtained: {why}"),
+            Self::Lost => f.write_str("not done: the lock or the leadership is lost, and another client may have it"),
+            Self::Io(error) => write!(f, "not done: {error}"),
+            Self::Unknown(why) => write!(f, "outcome unknown: {why}"),
+            Self::Stopped => f.write_str("outcome unknown: the client's background thread has failed"),
+            Self::UnexpectedReply => f.write_str("unexpected answer: is this a cluster with a key-value store?"),
+            Self::ReplyLost(summary) => summary.fmt(f),
+        }
+    }
+}
+
+impl std::error::Error for StoreError {}

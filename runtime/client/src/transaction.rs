@@ -1,0 +1,232 @@
+//! Transactions and their results. Conditions and operations are encoded when they are made, so they borrow nothing.
+
+use crate::entry::{Entry, entries, entry};
+use iosdb_core::ids::{LeaseId, Revision};
+use iosdb_store::{self as store, Keys, List, Outcome, Range, Relation, Target, codec::encode_list};
+
+/// Conditions, and operations that take effect together. [`Store::commit`](crate::Store::commit) executes it.
+///
+/// ```
+/// use iosdb_client::{Compare, Operation, Transaction};
+///
+/// let take_over = Transaction::new()
+///     .when(Compare::absent("leader"))
+///     .then(Operation::put("leader", "ada"))
+///     .otherwise(Operation::get("leader"));
+/// ```
+#[derive(Clone, Default, Debug)]
+#[must_use = "`Store::commit` executes a transaction"]
+pub struct Transaction {
+    compares: Vec<u8>,
+    then: Vec<u8>,
+    otherwise: Vec<u8>,
+}
+
+impl Transaction {
+    /// An empty transaction. Without conditions, it always succeeds.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Adds a condition. All conditions must hold.
+    pub fn when(mut self, condition: impl Into<Compare>) -> Self {
+        self.compares.extend(condition.into().0);
+        self
+    }
+
+    /// Adds an operation, or a nested transaction, that is executed if all conditions hold.
+    pub fn then(mut self, operation: impl Into<Operation>) -> Self {
+        self.then.extend(operation.into().0);
+        self
+    }
+
+    /// Adds an operation, or a nested transaction, that is executed if a condition does not hold.
+    pub fn otherwise(mut self, operation: impl Into<Operation>) -> Self {
+        self.otherwise.extend(operation.into().0);
+        self
+    }
+
+    pub(crate) fn operation(&self) -> store::Operation<'_> {
+        let (compares, then) = (List::new(&self.compares), List::new(&self.then));
+        store::Operation::If { compares, then, otherwise: List::new(&self.otherwise) }
+    }
+}
+
+/// A condition of a [`Transaction`]. The version, revisions and lease of a missing key count as 0.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Compare(Vec<u8>);
+
+impl Compare {
+    /// The key exists.
+    pub fn present(key: impl AsRef<[u8]>) -> Self {
+        Self::version(key, Relation::Greater, 0)
+    }
+
+    /// The key does not exist.
+    pub fn absent(key: impl AsRef<[u8]>) -> Self {
+        Self::version(key, Relation::Equal, 0)
+    }
+
+    /// The key has this value.
+    pub fn equals(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Self {
+        Self::value(key, Relation::Equal, value)
+    }
+
+    /// Compares the key's value byte by byte. The condition fails if the key does not exist.
+    pub fn value(key: impl AsRef<[u8]>, relation: Relation, value: impl AsRef<[u8]>) -> Self {
+        Self::of(key.as_ref(), relation, Target::Value(value.as_ref()))
+    }
+
+    /// Compares the number of writes since the key was created.
+    pub fn version(key: impl AsRef<[u8]>, relation: Relation, version: u64) -> Self {
+        Self::of(key.as_ref(), relation, Target::Version(version))
+    }
+
+    /// Compares the revision at which the key was created.
+    pub fn created(key: impl AsRef<[u8]>, relation: Relation, revision: Revision) -> Self {
+        Self::of(key.as_ref(), relation, Target::Created(revision))
+    }
+
+    /// Compares the revision of the key's last write.
+    pub fn modified(key: impl AsRef<[u8]>, relation: Relation, revision: Revision) -> Self {
+        Self::of(key.as_ref(), relation, Target::Modified(revision))
+    }
+
+    /// Compares the lease that the key is attached to.
+    pub fn lease(key: impl AsRef<[u8]>, relation: Relation, lease: LeaseId) -> Self {
+        Self::of(key.as_ref(), relation, Target::Lease(lease))
+    }
+
+    fn of(key: &[u8], relation: Relation, target: Target<'_>) -> Self {
+        store::Compare { keys: Keys::One(key), relation, target }.into()
+    }
+}
+
+impl From<store::Compare<'_>> for Compare {
+    fn from(compare: store::Compare<'_>) -> Self {
+        Self(encode_list(&[compare]))
+    }
+}
+
+/// A read or a write within a [`Transaction`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Operation(Vec<u8>);
+
+impl Operation {
+    /// Reads one key.
+    pub fn get(key: impl AsRef<[u8]>) -> Self {
+        store::Operation::get(key.as_ref()).into()
+    }
+
+    /// Reads all keys that begin with `prefix`.
+    pub fn get_prefix(prefix: impl AsRef<[u8]>) -> Self {
+        store::Operation::Range(Range::new(Keys::with_prefix(prefix.as_ref(), b"", &mut Vec::new()))).into()
+    }
+
+    /// Writes a key, and detaches it from its lease.
+    pub fn put(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Self {
+        Self::put_with_lease(key, value, LeaseId::NONE)
+    }
+
+    /// Writes a key that is deleted when the lease ends.
+    pub fn put_with_lease(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, lease: LeaseId) -> Self {
+        store::Operation::put_with_lease(key.as_ref(), value.as_ref(), lease).into()
+    }
+
+    /// Creates a unique key that begins with `prefix`. Later ones sort after it, as the items of a queue do.
+    pub fn put_sequential(prefix: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Self {
+        store::Operation::PutSequential { prefix: prefix.as_ref(), value: value.as_ref(), lease: LeaseId::NONE }.into()
+    }
+
+    /// Deletes one key.
+    pub fn delete(key: impl AsRef<[u8]>) -> Self {
+        store::Operation::delete(key.as_ref()).into()
+    }
+
+    /// Deletes all keys that begin with `prefix`.
+    pub fn delete_prefix(prefix: impl AsRef<[u8]>) -> Self {
+        let mut end = Vec::new();
+        let keys = Keys::with_prefix(prefix.as_ref(), b"", &mut end);
+        store::Operation::Delete { keys, limit: u32::MAX, previous: false }.into()
+    }
+
+    /// Adds to a value that is a decimal number. A missing key counts as 0.
+    pub fn increment(key: impl AsRef<[u8]>, by: i64) -> Self {
+        store::Operation::Increment { key: key.as_ref(), by }.into()
+    }
+}
+
+impl From<store::Operation<'_>> for Operation {
+    fn from(operation: store::Operation<'_>) -> Self {
+        Self(encode_list(&[operation]))
+    }
+}
+
+impl From<Transaction> for Operation {
+    fn from(transaction: Transaction) -> Self {
+        transaction.operation().into()
+    }
+}
+
+/// The result of a [`Transaction`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Committed {
+    /// Whether all conditions held. If not, the operations of [`Transaction::otherwise`] were executed.
+    pub succeeded: bool,
+    /// The revision of its writes, or the current revision if it changed nothing.
+    pub revision: Revision,
+    /// One result for each executed operation, in order.
+    pub results: Vec<OperationResult>,
+}
+
+/// The result of one [`Operation`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum OperationResult {
+    /// The entries that a read has found.
+    Found(Vec<Entry>),
+    /// A put. `previous` is set only if an operation of the crate `iosdb-store` has asked for it.
+    Written { previous: Option<Entry> },
+    /// The number of deleted keys. `previous` is filled only on request, as for a put.
+    Deleted { count: u64, previous: Vec<Entry> },
+    /// The sum after an increment.
+    Number(i64),
+    /// The key that a sequential put has created.
+    Created(Vec<u8>),
+    /// The result of a nested transaction.
+    Nested(Committed),
+}
+
+impl Committed {
+    /// The entries that its operations have read, in order. Nested transactions are included.
+    pub fn entries(&self) -> Vec<&Entry> {
+        let mut all = Vec::new();
+        for result in &self.results {
+            match result {
+                OperationResult::Found(entries) => all.extend(entries),
+                OperationResult::Nested(nested) => all.extend(nested.entries()),
+                _ => {}
+            }
+        }
+        all
+    }
+
+    /// Returns `None` if the outcome is not that of a transaction.
+    pub(crate) fn of(revision: Revision, outcome: &Outcome<'_>) -> Option<Self> {
+        let Outcome::Branch { held, outcomes } = outcome else { return None };
+        let result = |outcome: &Outcome<'_>| {
+            Some(match outcome {
+                Outcome::Found(found) => OperationResult::Found(entries(found).collect()),
+                Outcome::Written { previous } => OperationResult::Written { previous: previous.map(entry) },
+                Outcome::Deleted(found) => {
+                    OperationResult::Deleted { count: found.count, previous: entries(found).collect() }
+                }
+                Outcome::Number(sum) => OperationResult::Number(*sum),
+                Outcome::Named(key) => OperationResult::Created(key.to_vec()),
+                Outcome::Done => OperationResult::Written { previous: None },
+                other => OperationResult::Nested(Self::of(revision, other)?),
+            })
+        };
+        Some(Self { succeeded: *held, revision, results: outcomes.iter().map(result).collect::<Option<_>>()? })
+    }
+}

@@ -1,0 +1,288 @@
+//! The background thread of a store, and the queue through which callers reach it.
+//!
+//! The thread owns the [`Driver`], and with it the session and every request that was sent. A future only waits for a
+//! result. So dropping it cannot disturb a sequence number, and leases are refreshed however busy the callers are.
+
+mod recipes;
+mod thread;
+
+use crate::{
+    driver::{Driver, WatchEvent},
+    error::StoreError,
+    monitor::{Monitor, Publisher, monitor},
+};
+use bytes::Bytes;
+use iosdb_core::{
+    client::{Ask, ClientOptions, Outcome},
+    ids::Revision,
+    time::{Span, Time},
+};
+use iosdb_net::{clock::Clock, random};
+use iosdb_store::{
+    is_refresh,
+    recipes::{Recipe, RecipeInput, Report},
+};
+use mio::Waker;
+use recipes::OnReport;
+use std::{
+    collections::{BTreeMap, VecDeque},
+    fmt,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+};
+
+/// How long the thread of a dropped store may take to release its locks and to end its session.
+const DROP_TIMEOUT: Span = Span::secs(5);
+
+/// The callers' side of the thread. Dropping it closes the client in the background.
+pub struct Worker {
+    shared: Arc<Shared>,
+    /// It closes when the thread ends.
+    thread: Monitor<()>,
+    next_id: AtomicU64,
+}
+
+/// Identifies a call, a watch or a recipe.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct TaskId(u64);
+
+struct Shared {
+    queue: Mutex<Queue>,
+    waker: Arc<Waker>,
+    seems_replaced: AtomicBool,
+}
+
+#[derive(Default)]
+struct Queue {
+    /// Calls that wait for room in the driver, by the time at which they must leave the queue. A dropped future removes
+    /// its call, so the callers' own futures bound the length.
+    calls: BTreeMap<(Time, TaskId), Call>,
+    /// The thread takes all of them in each iteration.
+    commands: Vec<Command>,
+    /// Once it is set, no new work is accepted, and the thread ends by this time.
+    close_by: Option<Time>,
+    /// The thread was woken and has not looked at the queue yet.
+    is_notified: bool,
+    has_stopped: bool,
+}
+
+type CallResult = Result<Outcome, StoreError>;
+
+struct Call {
+    ask: Ask,
+    payload: Bytes,
+    deadline: Time,
+    result: Publisher<Option<CallResult>>,
+}
+
+enum Command {
+    Watch { id: TaskId, payload: Bytes, from: Revision, events: Publisher<VecDeque<WatchEvent>> },
+    Consumed { id: TaskId, bytes: usize },
+    Unwatch { id: TaskId },
+    StartRecipe { id: TaskId, recipe: Box<dyn Recipe + Send>, on_report: OnReport },
+    RecipeInput { id: TaskId, input: RecipeInput },
+}
+
+impl Worker {
+    pub fn start(addresses: &[String], client: ClientOptions) -> Result<Self, StoreError> {
+        // The rest of the driver's capacity is left to locks and leases.
+        let calls_max = client.operations_max.div_ceil(4);
+        let driver = Driver::new(addresses, client.into()).map_err(StoreError::Io)?;
+        let shared = Arc::new(Shared { waker: driver.waker(), queue: Mutex::default(), seems_replaced: false.into() });
+        let (running, thread) = monitor(());
+        let event_loop = thread::EventLoop::new(driver, shared.clone(), calls_max);
+        let run = move || {
+            event_loop.run();
+            drop(running);
+        };
+        std::thread::Builder::new().name("iosdb-client".to_owned()).spawn(run).map_err(StoreError::Io)?;
+        Ok(Self { shared, thread, next_id: 0.into() })
+    }
+
+    /// Executes a request within `timeout`.
+    pub async fn call(&self, ask: Ask, payload: Bytes, timeout: Span) -> CallResult {
+        let deadline = Clock::default().now() + timeout;
+        // The refresh of a lease must not wait behind other calls.
+        let key = (if is_refresh(&payload) { Time::ZERO } else { deadline }, self.next_id());
+        let (result, monitor) = monitor(None);
+        self.start_task(|queue| drop(queue.calls.insert(key, Call { ask, payload, deadline, result })))?;
+        let _queued = QueuedCall { shared: &self.shared, key };
+        monitor.wait(Option::take).await.unwrap_or(Err(StoreError::Stopped))
+    }
+
+    /// Starts a watch. Its events are bounded by [`ClientOptions::watch_credit`] until they are [`Worker::consumed`].
+    pub fn watch(&self, payload: Bytes, from: Revision) -> Result<(TaskId, Monitor<VecDeque<WatchEvent>>), StoreError> {
+        let (id, (events, monitor)) = (self.next_id(), monitor(VecDeque::new()));
+        self.start_task(|queue| queue.commands.push(Command::Watch { id, payload, from, events }))?;
+        Ok((id, monitor))
+    }
+
+    pub fn consumed(&self, id: TaskId, bytes: usize) {
+        self.send(Command::Consumed { id, bytes });
+    }
+
+    pub fn unwatch(&self, id: TaskId) {
+        self.send(Command::Unwatch { id });
+    }
+
+    /// Runs a recipe. `make` gets a random seed. `on_report` is dropped when the recipe has finished.
+    pub fn run_recipe<R: Recipe + Send + 'static>(
+        &self,
+        make: impl FnOnce(u64) -> R,
+        on_report: impl FnMut(Report) + Send + 'static,
+    ) -> Result<TaskId, StoreError> {
+        let recipe = Box::new(make(random().map_err(StoreError::Io)? as u64));
+        let (id, on_report) = (self.next_id(), Box::new(on_report));
+        self.start_task(|queue| queue.commands.push(Command::StartRecipe { id, recipe, on_report }))?;
+        Ok(id)
+    }
+
+    /// Has no effect once the recipe has finished.
+    pub fn recipe_input(&self, id: TaskId, input: RecipeInput) {
+        self.send(Command::RecipeInput { id, input });
+    }
+
+    pub fn seems_replaced(&self) -> bool {
+        self.shared.seems_replaced.load(Ordering::Relaxed)
+    }
+
+    /// Finishes all calls, releases what recipes hold, and ends the session, within `timeout`.
+    pub async fn close(&self, timeout: Span) {
+        self.start_closing(timeout);
+        self.thread.closed().await;
+    }
+
+    fn start_closing(&self, timeout: Span) {
+        let deadline = Clock::default().now() + timeout;
+        let mut queue = self.shared.queue();
+        queue.close_by.get_or_insert(deadline);
+        self.notify(queue);
+    }
+
+    fn next_id(&self) -> TaskId {
+        TaskId(self.next_id.fetch_add(1, Ordering::Relaxed))
+    }
+
+    fn start_task(&self, push: impl FnOnce(&mut Queue)) -> Result<(), StoreError> {
+        let mut queue = self.shared.queue();
+        if queue.close_by.is_some() || queue.has_stopped {
+            return Err(StoreError::CLOSED);
+        }
+        push(&mut queue);
+        self.notify(queue);
+        Ok(())
+    }
+
+    fn send(&self, command: Command) {
+        let mut queue = self.shared.queue();
+        if !queue.has_stopped {
+            queue.commands.push(command);
+            self.notify(queue);
+        }
+    }
+
+    fn notify(&self, mut queue: MutexGuard<'_, Queue>) {
+        let was_notified = std::mem::replace(&mut queue.is_notified, true);
+        drop(queue);
+        if !was_notified && let Err(error) = self.shared.waker.wake() {
+            self.shared.queue().is_notified = false;
+            tracing::error!(%error, "cannot wake the client's thread; it continues at its next event");
+        }
+    }
+}
+
+impl Drop for Worker {
+    fn drop(&mut self) {
+        self.start_closing(DROP_TIMEOUT);
+    }
+}
+
+impl fmt::Debug for Worker {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Worker").finish_non_exhaustive()
+    }
+}
+
+impl Shared {
+    /// Ignores poisoning: only a failed allocation can panic while the lock is held.
+    fn queue(&self) -> MutexGuard<'_, Queue> {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Withdraws the call of a dropped future, unless the thread has taken it.
+struct QueuedCall<'a> {
+    shared: &'a Shared,
+    key: (Time, TaskId),
+}
+
+impl Drop for QueuedCall<'_> {
+    fn drop(&mut self) {
+        let _call = self.shared.queue().calls.remove(&self.key);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::blocking::block_on;
+    use iosdb_core::client::WhyNotDone;
+    use std::{
+        net::TcpListener,
+        pin::{Pin, pin},
+        task::Context,
+    };
+
+    /// A client whose driver takes one call, of a member that never answers.
+    fn full_worker() -> (Worker, TcpListener) {
+        let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+        let options = ClientOptions { operations_max: 4, ..ClientOptions::default() };
+        let worker = Worker::start(&[silent.local_addr().unwrap().to_string()], options).unwrap();
+        // It stays in the driver after its future is dropped.
+        let mut first = Box::pin(write(&worker, Span::secs(600)));
+        start(first.as_mut());
+        while !worker.shared.queue().calls.is_empty() {
+            std::thread::yield_now();
+        }
+        drop(first);
+        (worker, silent)
+    }
+
+    fn write(worker: &Worker, timeout: Span) -> impl Future<Output = CallResult> {
+        worker.call(Ask::Write, Bytes::from_static(b"w"), timeout)
+    }
+
+    fn start(future: Pin<&mut impl Future>) {
+        assert!(future.poll(&mut Context::from_waker(std::task::Waker::noop())).is_pending());
+    }
+
+    #[test]
+    fn dropped_futures_leave_the_queue() {
+        let (worker, _silent) = full_worker();
+        let mut waiting: Vec<_> = (0..1000).map(|_| Box::pin(write(&worker, Span::secs(600)))).collect();
+        waiting.iter_mut().for_each(|future| start(future.as_mut()));
+        assert_eq!(worker.shared.queue().calls.len(), 1000);
+        drop(waiting);
+        assert!(worker.shared.queue().calls.is_empty());
+    }
+
+    #[test]
+    fn queued_call_times_out_as_not_done() {
+        let (worker, _silent) = full_worker();
+        let result = block_on(write(&worker, Span::millis(20)));
+        assert!(matches!(result, Ok(Outcome::NotDone { why: WhyNotDone::Deadline { .. } })), "{result:?}");
+    }
+
+    #[test]
+    fn closing_ends_queued_calls_and_refuses_new_ones() {
+        let (worker, _silent) = full_worker();
+        let mut queued = pin!(write(&worker, Span::secs(600)));
+        start(queued.as_mut());
+        block_on(worker.close(Span::millis(20)));
+        for result in [block_on(queued), block_on(write(&worker, Span::secs(600)))] {
+            assert!(matches!(result, Err(StoreError::NotDone(WhyNotDone::Closed))), "{result:?}");
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! The event loop of a store's background thread.
+
+use super::{Call, CallResult, Command, Shared, TaskId, recipes::Recipes};
+use crate::{
+    driver::{Completion, Driver, WatchEvent},
+    error::StoreError,
+    monitor::Publisher,
+};
+use iosdb_core::{
+    client::{OperationId, Outcome, WatchId, WhyNotDone},
+    time::Time,
+};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    io,
+    sync::{Arc, atomic::Ordering},
+};
+
+pub(super) struct EventLoop {
+    driver: Driver,
+    shared: Arc<Shared>,
+    /// The calls that the driver has.
+    calls: BTreeMap<OperationId, Publisher<Option<CallResult>>>,
+    calls_max: usize,
+    watch_ids: BTreeMap<TaskId, WatchId>,
+    watches: BTreeMap<WatchId, Publisher<VecDeque<WatchEvent>>>,
+    recipes: Recipes,
+}
+
+impl EventLoop {
+    pub fn new(driver: Driver, shared: Arc<Shared>, calls_max: usize) -> Self {
+        let (calls, watch_ids, watches, recipes) = Default::default();
+        Self { driver, shared, calls, calls_max, watch_ids, watches, recipes }
+    }
+
+    pub fn run(mut self) {
+        if let Err(error) = self.run_until_closed() {
+            tracing::error!(%error, "the client's thread cannot wait for events, and stops");
+        }
+    }
+
+    fn run_until_closed(&mut self) -> io::Result<()> {
+        loop {
+            let (close_by, queued_until) = self.take_queue();
+            if close_by.is_some() {
+                self.recipes.release_all();
+            }
+            self.recipes.advance(&mut self.driver);
+            let is_idle = self.calls.is_empty() && self.recipes.are_finished();
+            if let Some(deadline) = close_by.filter(|deadline| is_idle || *deadline <= self.driver.now()) {
+                self.driver.close(deadline)?;
+                self.deliver();
+                return Ok(());
+            }
+            self.driver.turn([close_by, queued_until, self.recipes.deadline()].into_iter().flatten().min())?;
+            self.shared.seems_replaced.store(self.driver.seems_replaced(), Ordering::Relaxed);
+            self.deliver();
+        }
+    }
+
+    /// Takes all commands, and as many calls as fit. Returns the deadlines for closing and of the next queued call.
+    fn take_queue(&mut self) -> (Option<Time>, Option<Time>) {
+        let now = self.driver.now();
+        let mut queue = self.shared.queue();
+        queue.is_notified = false;
+        // A call whose deadline has passed needs no room: the driver ends it at once, as not done.
+        while let Some(first) = queue.calls.first_entry()
+            && (self.calls.len() < self.calls_max || first.key().0 <= now)
+        {
+            let Call { ask, payload, deadline, result } = first.remove();
+            self.calls.insert(self.driver.submit(ask, payload, deadline), result);
+        }
+        let deadlines = (queue.close_by, queue.calls.keys().next().map(|(deadline, _)| *deadline));
+        let commands = std::mem::take(&mut queue.commands);
+        drop(queue);
+        commands.into_iter().for_each(|command| self.execute(command));
+        deadlines
+    }
+
+    fn execute(&mut self, command: Command) {
+        match command {
+            Command::Watch { id, payload, from, events } => {
+                let watch = self.driver.watch(payload, from);
+                self.watch_ids.insert(id, watch);
+                self.watches.insert(watch, events);
+            }
+            Command::Consumed { id, bytes } => {
+                if let Some(watch) = self.watch_ids.get(&id) {
+                    self.driver.consumed(*watch, bytes);
+                }
+            }
+            Command::Unwatch { id } => {
+                if let Some(watch) = self.watch_ids.remove(&id) {
+                    self.watches.remove(&watch);
+                    self.driver.unwatch(watch);
+                }
+            }
+            Command::StartRecipe { id, recipe, on_report } => self.recipes.start(id, recipe, on_report),
+            Command::RecipeInput { id, input } => self.recipes.input(id, input),
+        }
+    }
+
+    fn deliver(&mut self) {
+        for Completion { operation, outcome, .. } in self.driver.completions().collect::<Vec<_>>() {
+            match self.calls.remove(&operation) {
+                Some(call) => call.update(|result| *result = Some(self.with_connection_errors(outcome))),
+                None => self.recipes.completed(operation, outcome),
+            }
+        }
+        while let Some(event) = self.driver.next_watch_event() {
+            let (WatchEvent::Events { watch, .. } | WatchEvent::Ended { watch, .. }) = &event;
+            match self.watches.get(watch) {
+                // Progress reports use no credit, so they would pile up in a watch that nobody reads.
+                Some(_) if matches!(&event, WatchEvent::Events { payload, .. } if payload.is_empty()) => {}
+                Some(watch) => watch.update(|events| events.push_back(event)),
+                None => self.recipes.watch_event(&mut self.driver, event),
+            }
+        }
+    }
+
+    fn with_connection_errors(&self, outcome: Outcome) -> CallResult {
+        if matches!(outcome, Outcome::NotDone { why: WhyNotDone::Deadline { last: None } }) {
+            let errors = self.driver.connection_errors().map(|(address, error)| format!("{address}: {error}"));
+            let errors: Vec<String> = errors.collect();
+            if !errors.is_empty() {
+                return Err(StoreError::Unreachable(errors.join("; ")));
+            }
+        }
+        Ok(outcome)
+    }
+}
+
+/// Ends every wait, even after a panic: the publishers in the other fields are dropped next.
+impl Drop for EventLoop {
+    fn drop(&mut self) {
+        let mut queue = self.shared.queue();
+        queue.has_stopped = true;
+        let (calls, _commands) = (std::mem::take(&mut queue.calls), std::mem::take(&mut queue.commands));
+        drop(queue);
+        for call in calls.into_values() {
+            call.result.update(|result| *result = Some(Err(StoreError::CLOSED)));
+        }
+        if !std::thread::panicking() {
+            self.recipes.abandon("the client has stopped");
+        }
+    }
+}

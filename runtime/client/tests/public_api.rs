@@ -1,0 +1,74 @@
+//! What the crate promises its users without a cluster: few dependencies, short examples, and helpful first errors.
+
+use iosdb_client::{Effect, Store, StoreError};
+use std::{collections::BTreeSet, net::TcpListener, process::Command, time::Duration};
+
+/// The most crates that a program with this client and tokio's macros may need, itself included.
+const CRATES_MAX: usize = 45;
+
+#[test]
+fn program_on_tokio_needs_few_crates() {
+    // The dependencies for tests are those of such a program.
+    let arguments = "tree --offline -p iosdb-client --features tokio -e normal,build,dev --prefix none";
+    let mut cargo = Command::new(env!("CARGO"));
+    cargo.args(arguments.split(' ')).current_dir(env!("CARGO_MANIFEST_DIR"));
+    let output = cargo.env("CARGO_RESOLVER_FEATURE_UNIFICATION", "selected").output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let tree = String::from_utf8(output.stdout).unwrap();
+    let crates: BTreeSet<Vec<&str>> = tree.lines().map(|line| line.split(' ').take(2).collect()).collect();
+    let has = |name| crates.iter().any(|name_and_version| name_and_version[0] == name);
+    assert!(has("tokio-macros") && crates.len() < CRATES_MAX, "{} crates:\n{tree}", crates.len() + 1);
+    assert!(!["iosdb-server", "iosdb-gateway", "iosdb-checker", "rustls"].into_iter().any(has), "{tree}");
+}
+
+#[test]
+fn guide_shows_both_examples_and_they_are_short() {
+    let guide = include_str!("../../../docs/rust-client.md");
+    for example in [include_str!("../examples/lock_and_watch.rs"), include_str!("../examples/lock_and_watch_tokio.rs")]
+    {
+        assert!(example.lines().count() <= 30);
+        let (_header, code) = example.split_once("\n\n").unwrap();
+        assert!(guide.contains(&format!("```rust\n{code}```")), "docs/rust-client.md lacks:\n{code}");
+    }
+}
+
+#[test]
+fn blocking_and_async_store_have_the_same_methods() {
+    fn methods(sources: &[&'static str]) -> Vec<&'static str> {
+        let lines = sources.iter().flat_map(|source| source.split("\nimpl ").skip(1));
+        // These two types are private.
+        let public = lines.filter(|block| !block.starts_with("RunningRecipe") && !block.starts_with("Progress"));
+        let declared = |line: &'static str| line.strip_prefix("    pub fn ").or(line.strip_prefix("    pub async fn "));
+        let names = public.flat_map(str::lines).filter_map(declared).filter_map(|rest| rest.split(['(', '<']).next());
+        // The blocking types have `next` from `Iterator`.
+        names.filter(|name| *name != "next").collect()
+    }
+    let blocking = methods(&[include_str!("../src/blocking/store.rs"), include_str!("../src/blocking/locks.rs")]);
+    let asynchronous = methods(&[
+        include_str!("../src/asynchronous/store.rs"),
+        include_str!("../src/asynchronous/locks.rs"),
+        include_str!("../src/asynchronous/elections.rs"),
+    ]);
+    assert!(blocking.contains(&"campaign"));
+    assert_eq!(blocking, asynchronous);
+}
+
+#[test]
+fn invalid_arguments_are_errors_and_do_not_panic() {
+    let timeout = Duration::MAX;
+    let message = |addresses: &[&str]| Store::new(addresses, timeout).unwrap_err().to_string();
+    assert!(message(&[]).contains("no address"));
+    assert!(message(&["localhost"]).contains("\"localhost\" is not HOST:PORT"));
+    assert!(message(&["http://localhost:2379"]).contains("is not HOST:PORT"));
+    let store = Store::new(["[::1]:1"], timeout).unwrap();
+    assert!(matches!(store.semaphore("pool", 0).acquire(), Err(StoreError::Invalid(_))));
+}
+
+#[test]
+fn timeout_names_the_address_that_refuses_connections() {
+    let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let error = Store::new([closed], Duration::from_secs(1)).unwrap().put("a", "1").unwrap_err();
+    assert_eq!(error.effect(), Effect::NotDone);
+    let error: Box<dyn std::error::Error + Send + Sync> = error.into();
+    assert!(error.to_string().contains(&format!("{closed}: Connection refused")), "{error}");
+}
