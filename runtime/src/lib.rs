@@ -8,7 +8,6 @@ pub mod server;
 mod event_loop;
 pub mod http;
 pub mod etcd;
-mod local_client;
 mod listen;
 mod text_commands;
 mod links;

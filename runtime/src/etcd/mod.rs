@@ -2,7 +2,7 @@
 //! same.
 //!
 //! This is the driver of an [`iosdb_gateway::Gateway`], which does everything but input and output. Requests of the
-//! store go through [`sessions`]. Watches and transfers are requests to the node on a local connection of their own.
+//! store go through [`Sessions`]. Watches and transfers are requests to the node on a local connection of their own.
 //! Changes of the members go through [`editor`]. [`http`] answers the requests that are no calls of etcd. With a
 //! certificate, the address for clients of etcd speaks [`tls`].
 //!
@@ -13,7 +13,6 @@
 //! delay heartbeats.
 
 mod editor;
-mod sessions;
 #[cfg(test)]
 mod tests;
 pub mod tls;
@@ -21,7 +20,6 @@ pub mod tls;
 use crate::{
     http::{self, Form, HttpConfig, Page, Response},
     links::{Source, clients::READ_PER_TURN, deadlines::Deadlines},
-    local_client::first_connection,
     metrics::{self, Counter, Family, Gauge, MemberStatus},
     server::ServerConfig,
     text_commands::{OUTCOME_WITHIN, TextCommands},
@@ -35,14 +33,15 @@ use iosdb_core::{
     message::{Certificate, ClientResponse, Filled, Refusal, Refusals, RequestKey},
     time::{Span, Time},
 };
-use iosdb_gateway::{Action, Gateway, HttpRequest, Limits, Member, Version, browsers::Names};
+use iosdb_gateway::{
+    Action, Gateway, HttpRequest, Limits, Member, Sessions, Version, browsers::Names, first_connection,
+};
 use iosdb_net::{
     acceptor::Acceptor,
     log_limiter::LogLimiter,
     pipe::{Broken, Pipe},
 };
 use mio::{Interest, Registry, event::Event, net::TcpListener};
-use sessions::Sessions;
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     io,

@@ -32,7 +32,7 @@ pub(crate) fn user_of(connection: ConnectionId) -> u64 {
 }
 
 /// The first connection of a local client.
-pub(crate) fn first_connection(client: u64) -> ConnectionId {
+pub fn first_connection(client: u64) -> ConnectionId {
     ConnectionId(ConnectionId::FIRST_LOCAL + client * CONNECTIONS)
 }
 

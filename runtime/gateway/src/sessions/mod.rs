@@ -4,7 +4,11 @@
 //! refused. Urgent requests have a session of their own, so that leases are kept and health checks answered under any
 //! load.
 
-use crate::local_client::{LocalClient, user_of};
+mod local_client;
+
+pub use local_client::first_connection;
+
+use crate::Action;
 use iosdb_core::{
     client::{Outcome, WhyNotDone},
     ids::ConnectionId,
@@ -12,7 +16,7 @@ use iosdb_core::{
     message::ClientResponse,
     time::Time,
 };
-use iosdb_gateway::Action;
+use local_client::{LocalClient, user_of};
 use std::collections::VecDeque;
 
 /// Operations of one session at a time.
@@ -23,7 +27,7 @@ const SESSIONS_MAX: usize = 64;
 /// - The first client has the urgent requests.
 /// - The client at position P is the local client number `first` + P of the node.
 #[derive(Debug)]
-pub(super) struct Sessions {
+pub struct Sessions {
     clients: Vec<LocalClient>,
     first: u64,
     seed: u64,
