@@ -4,14 +4,14 @@
 use bytes::Bytes;
 use http::Response;
 use iosdb_core::{
-    client::{Ask, Outcome, WhyNotDone},
-    ids::{ClusterId, Incarnation, Index, NodeId, Revision, View},
-    message::Status,
+    ids::{ClusterId, ConnectionId, Incarnation, Index, NodeId, Revision, SessionId, View},
+    interface::Input,
+    message::{ClientRequest, ClientResponse, Status},
     service::{Access, Applied, Service},
-    time::Time,
+    time::{Span, Time},
 };
 use iosdb_gateway::{
-    Action, Gateway, Limits, Member,
+    Gateway, Limits, MemberStatus,
     messages::etcdserverpb::{
         LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest, WatchRequest,
         request_op::Request, watch_request::RequestUnion,
@@ -20,51 +20,60 @@ use iosdb_gateway::{
 use iosdb_store::{Limits as StoreLimits, Store};
 use prost::Message;
 
-const CONNECTION: u64 = 1;
+const CONNECTION: ConnectionId = ConnectionId(1);
 /// Turns after which a client that asks for nothing more has its answer.
 const TURNS_MAX: usize = 100;
 
 /// Whatever arrives, the gateway never panics, and comes to rest.
 pub fn etcd_connection(bytes: &[u8]) {
-    let (mut gateway, mut store) = (Gateway::new("http", Limits::default()), Store::new(StoreLimits::default()));
+    let (mut gateway, mut store) = (Gateway::new("http", Limits::default(), 1), Store::new(StoreLimits::default()));
     gateway.connect(CONNECTION);
     gateway.receive(CONNECTION, bytes);
     for turn in 0..TURNS_MAX {
         gateway.turn(Time(1), member(store.revision()));
         gateway.take_output(CONNECTION);
-        let (actions, requests) = (gateway.take_actions(), gateway.take_requests());
-        if actions.is_empty() && requests.is_empty() {
+        let (mut inputs, requests) = (Vec::new(), gateway.take_requests());
+        gateway.take_inputs(&mut inputs);
+        if inputs.is_empty() && requests.is_empty() {
             return;
         }
         for request in requests {
-            gateway.respond_to(request.connection, request.stream, Response::new(Bytes::from_static(b"ok")));
+            gateway.respond_to(request.id, Response::new(Bytes::from_static(b"ok")));
         }
-        for action in actions {
-            if let Action::Submit { request, ask, payload, .. } = action {
-                gateway.complete(request, execute(&mut store, turn as u64, ask, &payload));
+        for input in inputs {
+            if let Input::Client { connection, request } = input
+                && let Some(response) = respond(&mut store, Index(turn as u64), request)
+            {
+                gateway.node_responded(Time(1), connection, response);
             }
         }
     }
     panic!("the gateway goes on asking");
 }
 
-fn execute(store: &mut Store, index: u64, ask: Ask, payload: &[u8]) -> Outcome {
-    let access = if ask == Ask::Write { Access::Write } else { Access::Read };
-    if let Err(objection) = store.check(access, payload) {
-        return Outcome::NotDone { why: WhyNotDone::Refused(objection.into()) };
-    }
-    let mut reply = Vec::new();
-    match access {
-        Access::Read => store.query(payload, &mut reply),
-        Access::Write => {
-            let at = Applied { index: Index(index), position: 0, log_time: Time(1) };
-            store.apply(&at, payload, &mut reply);
+/// The node's response to a request of a session. Other requests get none.
+fn respond(store: &mut Store, index: Index, request: ClientRequest) -> Option<ClientResponse> {
+    let (key, mut reply) = (request.key(), Vec::new());
+    let response = match request {
+        ClientRequest::Register { tag } => {
+            Ok(ClientResponse::Registered { tag, session: SessionId { index, position: 0 }, ttl: Span::secs(60) })
         }
-    }
-    Outcome::Done { revision: store.revision(), reply: reply.into() }
+        ClientRequest::Write { session, sequence, payload, .. } => store.check(Access::Write, &payload).map(|()| {
+            store.apply(&Applied { index, position: 0, log_time: Time(1) }, &payload, &mut reply);
+            ClientResponse::Written { session, sequence, revision: store.revision(), payload: reply.into() }
+        }),
+        ClientRequest::Read { tag, payload } | ClientRequest::StaleRead { tag, payload } => {
+            store.check(Access::Read, &payload).map(|()| {
+                store.query(&payload, &mut reply);
+                ClientResponse::Read { tag, revision: store.revision(), payload: reply.into() }
+            })
+        }
+        _ => return None,
+    };
+    Some(response.unwrap_or_else(|error| ClientResponse::Refused { request: key, refusal: error.into() }))
 }
 
-fn member(revision: Revision) -> Member {
+fn member(revision: Revision) -> MemberStatus {
     let (view, last) = (View { round: 1, node: NodeId(0) }, Index(1));
     let status = Status {
         node: NodeId(0),
@@ -85,7 +94,7 @@ fn member(revision: Revision) -> Member {
         unknown: 0,
         log_incomplete: false,
     };
-    Member { status, oldest: Revision(0), usage: Default::default(), storage: Default::default(), unix_ns: 0 }
+    MemberStatus { status, oldest: Revision(0), usage: Default::default(), storage: Default::default(), unix_ns: 0 }
 }
 
 fn frame(kind: u8, flags: u8, stream: u8, payload: &[u8]) -> Vec<u8> {

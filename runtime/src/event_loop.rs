@@ -30,7 +30,6 @@ use iosdb_core::{
     time::{Span, Time},
     wire::{Encoder, FrameError},
 };
-use iosdb_gateway::Member;
 use iosdb_net::{
     clock::{Clock, unix_ns, until},
     log_limiter::LogLimiter,
@@ -252,7 +251,7 @@ impl<S: Service> EventLoop<S> {
             inputs.push_back(Input::Shutdown);
         }
         if let Some(etcd) = &mut self.etcd {
-            etcd.turn(now, self.poll.registry(), &mut self.state.read_buffer.scratch, &mut self.state.inputs);
+            etcd.turn(now, self.poll.registry(), &mut self.state.read_buffer.scratch);
         }
         self.serve_etcd(now);
     }
@@ -265,7 +264,11 @@ impl<S: Service> EventLoop<S> {
             if etcd.is_active(now) {
                 let (status, service) = (self.node.status(), self.node.service());
                 let (oldest, usage, storage) = (service.oldest(), service.usage(), self.disk.storage(now));
-                etcd.serve(now, Member { status, oldest, usage, storage, unix_ns: unix_ns() }, &mut self.state.inputs);
+                etcd.serve(
+                    now,
+                    iosdb_gateway::MemberStatus { status, oldest, usage, storage, unix_ns: unix_ns() },
+                    &mut self.state.inputs,
+                );
             }
             if !etcd.has_requests() {
                 return;

@@ -8,7 +8,6 @@ use iosdb_net::{
 };
 use mio::{Events, Poll, Waker};
 use std::{
-    collections::VecDeque,
     io,
     sync::atomic::{AtomicBool, Ordering},
     thread,
@@ -56,7 +55,7 @@ fn serve(port: &mut EtcdPort, poll: &mut Poll, is_done: &AtomicBool) {
     while !is_done.load(Ordering::Acquire) {
         let now = clock.now();
         // The node does not exist yet, so the port has nothing to tell it.
-        port.turn(now, poll.registry(), &mut read_buffer.scratch, &mut VecDeque::new());
+        port.turn(now, poll.registry(), &mut read_buffer.scratch);
         port.serve_while_opening(now);
         port.flush(now);
         let timeout = port.deadline().map(|at| until(clock.now(), at));

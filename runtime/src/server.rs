@@ -228,7 +228,7 @@ fn open<S: Service + Send>(
     let seed = random().map_err(system("draw a random number"))? as u64;
     let metrics = Registry::default();
     host_info::declare_process_metrics(&metrics);
-    let mut web = speaks_http.then(|| EtcdPort::of(config, http_max, !seed, &metrics, clock.now()));
+    let mut web = speaks_http.then(|| EtcdPort::of(config, http_max, !seed, &metrics));
     if let (Some(http), Some(web)) = (&config.http, &mut web) {
         listen_for_web(web, listen::bind(&http.address, "HTTP")?, None, &poll)?;
     }
@@ -290,7 +290,7 @@ pub fn answer_probes_during<T: Send>(config: &ServerConfig, work: impl FnOnce() 
     let mut poll = Poll::new().map_err(system("make a poll"))?;
     let waker = Waker::new(poll.registry(), Source::Waker.token()).map_err(system("make a waker"))?;
     let seed = random().map_err(system("draw a random number"))? as u64;
-    let mut web = EtcdPort::of(config, etcd::CONNECTIONS_MIN, seed, &Registry::default(), Clock::default().now());
+    let mut web = EtcdPort::of(config, etcd::CONNECTIONS_MIN, seed, &Registry::default());
     listen_for_web(&mut web, listen::bind(&http.address, "HTTP")?, None, &poll)?;
     opening::serve_meanwhile(Some(&mut web), &mut poll, &waker, work).map_err(system("start a thread"))
 }

@@ -2,9 +2,11 @@
 //!
 //! Clients compare the whole text of an error, so none of these may change.
 
+use bytes::Bytes;
 use http::StatusCode;
 use iosdb_core::{
-    client::{WhyNotDone, WhyUnknown},
+    client::{Outcome, WhyNotDone},
+    ids::Revision,
     message::{AlarmKind, Refusal},
 };
 use iosdb_store::Problem;
@@ -167,9 +169,11 @@ impl From<WhyNotDone> for Error {
     }
 }
 
-/// The request may have taken effect.
-impl From<WhyUnknown> for Error {
-    fn from(_: WhyUnknown) -> Self {
-        TIMED_OUT
+/// The revision and the store's reply. A request whose outcome is unknown has timed out: it may have taken effect.
+pub(crate) fn result_of(outcome: Outcome) -> Result<(Revision, Bytes), Error> {
+    match outcome {
+        Outcome::Done { revision, reply } => Ok((revision, reply)),
+        Outcome::NotDone { why } => Err(why.into()),
+        Outcome::Unknown { .. } => Err(TIMED_OUT),
     }
 }

@@ -2,16 +2,23 @@
 
 use crate::{
     browsers::Names,
-    calls::{Action, Calls, Member, Reply},
-    error, services,
+    calls::{CallEvent, CallOutput, Calls},
+    error,
+    ids::{CallId, HttpOrigin, HttpRequestId, StreamId},
+    services,
+    sessions::{DIRECT, StoreRequest},
     shared_replies::SharedReplies,
+    status::MemberStatus,
     transport::{Connection, Event, OUTPUT_MAX, Protocol},
     version::Version,
 };
 use bytes::Bytes;
 use http::{Request, Response};
 use iosdb_core::{
-    client::Outcome,
+    client::{Ask, Outcome},
+    ids::ConnectionId,
+    interface::Input,
+    membership::Edit,
     message::{ClientResponse, Filled, Refusals},
     time::Time,
 };
@@ -43,50 +50,48 @@ impl Default for Limits {
     }
 }
 
-/// The connection and stream of a call.
-type Origin = (u64, u32);
-
-/// A request over HTTP that is no call of etcd, for [`Gateway::respond_to`].
+/// An HTTP request that is no call of etcd. The driver answers it by [`Gateway::respond_to`].
 #[derive(Debug)]
 pub struct HttpRequest {
-    pub connection: u64,
-    pub stream: u32,
+    pub id: HttpRequestId,
     pub request: Request<Bytes>,
 }
 
 /// Serves the clients of etcd at one member.
 ///
 /// Its driver calls [`Gateway::turn`] whenever it has delivered something, and at [`Gateway::deadline`]. Then it
-/// performs the actions, and sends the output of the connections that [`Gateway::take_unsent`] names.
+/// passes [`Gateway::take_inputs`] to the node, and sends the output of the connections that
+/// [`Gateway::take_unsent`] names.
 pub struct Gateway {
     limits: Limits,
     names: Rc<Names>,
-    connections: BTreeMap<u64, Connection>,
+    connections: BTreeMap<ConnectionId, Connection>,
     /// Connections that may have something to do.
-    active: BTreeSet<u64>,
-    unsent: BTreeSet<u64>,
+    active: BTreeSet<ConnectionId>,
+    unsent: BTreeSet<ConnectionId>,
     /// Connections with compressed messages, and the one at which their rotation goes on.
-    compressed: BTreeSet<u64>,
-    decompress_next: u64,
+    compressed: BTreeSet<ConnectionId>,
+    decompress_next: ConnectionId,
     /// Bytes that each connection holds, if any, besides those inside its calls.
-    held: BTreeMap<u64, usize>,
-    closed: Vec<(u64, String)>,
+    held: BTreeMap<ConnectionId, usize>,
+    closed: Vec<(ConnectionId, String)>,
     calls: Calls,
     shared_replies: SharedReplies,
-    origins: BTreeMap<u64, Origin>,
-    numbers: BTreeMap<Origin, u64>,
+    stream_of: BTreeMap<CallId, StreamId>,
+    call_of: BTreeMap<StreamId, CallId>,
     requests: Vec<HttpRequest>,
+    outcomes: Vec<(HttpRequestId, Outcome)>,
     /// Requests without a response, given to the driver or not.
-    unanswered: BTreeSet<Origin>,
+    unanswered: BTreeSet<StreamId>,
     /// Number of calls and unanswered requests of each connection that has any.
-    busy: BTreeMap<u64, usize>,
+    busy: BTreeMap<ConnectionId, usize>,
     responses: BTreeMap<u16, u64>,
     refusals: Refusals,
 }
 
 impl Gateway {
-    /// `scheme` is that of the members' URLs: `http` or `https`.
-    pub fn new(scheme: &'static str, limits: Limits) -> Self {
+    /// `scheme` is that of the members' URLs: `http` or `https`. `seed` spreads the retries of requests.
+    pub fn new(scheme: &'static str, limits: Limits, seed: u64) -> Self {
         Self {
             limits,
             names: Rc::default(),
@@ -94,13 +99,14 @@ impl Gateway {
             active: BTreeSet::new(),
             unsent: BTreeSet::new(),
             compressed: BTreeSet::new(),
-            decompress_next: 0,
+            decompress_next: ConnectionId(0),
             held: BTreeMap::new(),
             closed: Vec::new(),
-            calls: Calls::new(scheme, limits.held / 4),
+            calls: Calls::new(scheme, limits.held / 4, seed),
             shared_replies: SharedReplies::default(),
-            origins: BTreeMap::new(),
-            numbers: BTreeMap::new(),
+            outcomes: Vec::new(),
+            stream_of: BTreeMap::new(),
+            call_of: BTreeMap::new(),
             requests: Vec::new(),
             unanswered: BTreeSet::new(),
             busy: BTreeMap::new(),
@@ -127,20 +133,20 @@ impl Gateway {
     // ---- Connections.
 
     /// Takes a new connection. Its number must not have been used before.
-    pub fn connect(&mut self, connection: u64) {
+    pub fn connect(&mut self, connection: ConnectionId) {
         self.connections.insert(connection, Connection::new(self.names.clone()));
         self.active.insert(connection);
     }
 
     /// Takes received bytes.
-    pub fn receive(&mut self, connection: u64, bytes: &[u8]) {
+    pub fn receive(&mut self, connection: ConnectionId, bytes: &[u8]) {
         if let Some(open) = self.connections.get_mut(&connection) {
             open.receive(bytes);
             self.active.insert(connection);
         }
     }
 
-    pub fn disconnect(&mut self, connection: u64) {
+    pub fn disconnect(&mut self, connection: ConnectionId) {
         if self.connections.remove(&connection).is_some() {
             self.held.remove(&connection);
             self.cancel_all(connection);
@@ -148,12 +154,12 @@ impl Gateway {
     }
 
     /// Whether a connection takes more bytes. If not, it does so after its client has read an answer.
-    pub fn takes_input(&self, connection: u64) -> bool {
+    pub fn takes_input(&self, connection: ConnectionId) -> bool {
         self.protocol(connection).is_none_or(Protocol::takes_input)
     }
 
     /// The client sends nothing more. The gateway closes the connection when its last answer is complete.
-    pub fn end_of_input(&mut self, connection: u64) {
+    pub fn end_of_input(&mut self, connection: ConnectionId) {
         if let Some(open) = self.connections.get_mut(&connection) {
             open.end_of_input();
             self.active.insert(connection);
@@ -161,13 +167,13 @@ impl Gateway {
     }
 
     /// When to close a connection if its client does nothing more.
-    pub fn deadline_of(&self, connection: u64) -> Option<Time> {
+    pub fn deadline_of(&self, connection: ConnectionId) -> Option<Time> {
         self.connections.get(&connection).and_then(Connection::deadline)
     }
 
     /// Takes note that the deadline of a connection has passed. Returns whether it got another one, so that its client
     /// can close it in good order.
-    pub fn retire(&mut self, now: Time, connection: u64) -> bool {
+    pub fn retire(&mut self, now: Time, connection: ConnectionId) -> bool {
         let is_retiring = self.protocol_mut(connection).is_some_and(|protocol| protocol.retire(now));
         if is_retiring {
             self.active.insert(connection);
@@ -175,22 +181,22 @@ impl Gateway {
         is_retiring
     }
 
-    fn protocol(&self, connection: u64) -> Option<&dyn Protocol> {
+    fn protocol(&self, connection: ConnectionId) -> Option<&dyn Protocol> {
         self.connections.get(&connection)?.protocol()
     }
 
-    fn protocol_mut(&mut self, connection: u64) -> Option<&mut (dyn Protocol + 'static)> {
+    fn protocol_mut(&mut self, connection: ConnectionId) -> Option<&mut (dyn Protocol + 'static)> {
         self.connections.get_mut(&connection)?.protocol_mut()
     }
 
     /// Whether any of its calls or requests is being served.
-    pub fn is_busy(&self, connection: u64) -> bool {
+    pub fn is_busy(&self, connection: ConnectionId) -> bool {
         self.busy.contains_key(&connection)
     }
 
     /// Whether any of its calls is being served.
-    pub fn has_call(&self, connection: u64) -> bool {
-        self.numbers.range((connection, 0)..=(connection, u32::MAX)).next().is_some()
+    pub fn has_call(&self, connection: ConnectionId) -> bool {
+        self.call_of.range(StreamId::all_of(connection)).next().is_some()
     }
 
     /// Whether so many connections are busy that the last request should not wait for the cluster.
@@ -215,7 +221,7 @@ impl Gateway {
 
     /// Bytes held for all clients, out of [`Limits::held`].
     pub fn memory(&self) -> Filled {
-        let used = self.held.values().sum::<usize>() + self.calls.held();
+        let used = self.held.values().sum::<usize>() + self.calls.memory();
         Filled { used: used as u64, limit: self.limits.held as u64 }
     }
 
@@ -229,24 +235,39 @@ impl Gateway {
         std::mem::take(&mut self.requests)
     }
 
-    /// Answers a request, unless its connection is closed.
-    pub fn respond_to(&mut self, connection: u64, stream: u32, response: Response<Bytes>) {
-        if self.unanswered.remove(&(connection, stream)) {
-            self.leave(connection);
-            if let Some(protocol) = self.protocol_mut(connection) {
-                protocol.respond(stream, response);
-                self.active.insert(connection);
+    /// Answers a request, unless its client is gone.
+    pub fn respond_to(&mut self, id: HttpRequestId, response: Response<Bytes>) {
+        match id.0 {
+            HttpOrigin::ReadinessCheck(check) => self.calls.readiness_checked(check, response.status().is_success()),
+            HttpOrigin::Client(stream) if self.unanswered.remove(&stream) => {
+                self.leave(stream.connection);
+                if let Some(protocol) = self.protocol_mut(stream.connection) {
+                    protocol.respond(stream.number, response);
+                    self.active.insert(stream.connection);
+                }
             }
+            HttpOrigin::Client(_) => {}
         }
     }
 
+    /// Executes a request of the service that the driver needs for its answer to `id`. Its outcome is among
+    /// [`Gateway::take_outcomes`] after a later turn, at `deadline` at the latest.
+    pub fn execute(&mut self, now: Time, id: HttpRequestId, ask: Ask, payload: Bytes, deadline: Time) {
+        self.calls.execute(now, id, StoreRequest { ask, payload, deadline, is_urgent: false });
+    }
+
+    /// The outcomes of [`Gateway::execute`].
+    pub fn take_outcomes(&mut self) -> Vec<(HttpRequestId, Outcome)> {
+        std::mem::take(&mut self.outcomes)
+    }
+
     /// Connections with output, each once.
-    pub fn take_unsent(&mut self) -> BTreeSet<u64> {
+    pub fn take_unsent(&mut self) -> BTreeSet<ConnectionId> {
         std::mem::take(&mut self.unsent)
     }
 
     /// Bytes to send. There may be more in the next turn if they are many.
-    pub fn take_output(&mut self, connection: u64) -> Bytes {
+    pub fn take_output(&mut self, connection: ConnectionId) -> Bytes {
         let output = self.protocol_mut(connection).map_or(Bytes::new(), Protocol::take_output);
         if output.len() >= OUTPUT_MAX {
             self.active.insert(connection);
@@ -255,7 +276,7 @@ impl Gateway {
     }
 
     /// Connections that the gateway has closed, with the reasons.
-    pub fn take_closed(&mut self) -> Vec<(u64, String)> {
+    pub fn take_closed(&mut self) -> Vec<(ConnectionId, String)> {
         std::mem::take(&mut self.closed)
     }
 
@@ -271,18 +292,34 @@ impl Gateway {
         self.calls.deadline()
     }
 
-    /// Takes the outcome of [`Action::Submit`].
-    pub fn complete(&mut self, request: u64, outcome: Outcome) {
-        self.calls.complete(request, outcome);
+    /// Appends the gateway's requests to the inputs of the node. They come on [local](ConnectionId::is_local)
+    /// connections, all of which belong to the gateway.
+    pub fn take_inputs(&mut self, node: &mut impl Extend<Input>) {
+        self.calls.take_inputs(node);
     }
 
-    /// Takes a response of the node to [`Action::Send`].
-    pub fn respond(&mut self, response: ClientResponse) {
-        self.calls.respond(response);
+    /// Takes a response of the node on a local connection.
+    pub fn node_responded(&mut self, now: Time, connection: ConnectionId, response: ClientResponse) {
+        self.calls.node_responded(now, connection, response);
+    }
+
+    /// The node has closed a local connection.
+    pub fn node_closed(&mut self, now: Time, connection: ConnectionId) {
+        self.calls.node_closed(now, connection);
+    }
+
+    /// Changes of the members that the leader is to make, each with the tag for [`Gateway::edited`].
+    pub fn take_edits(&mut self) -> Vec<(u64, Edit)> {
+        self.calls.take_edits()
+    }
+
+    /// Takes the leader's roster after a change of the members, or a refusal.
+    pub fn edited(&mut self, now: Time, response: ClientResponse) {
+        self.calls.node_responded(now, DIRECT, response);
     }
 
     /// Does everything that can be done now.
-    pub fn turn(&mut self, now: Time, member: Member) {
+    pub fn turn(&mut self, now: Time, member: MemberStatus) {
         self.calls.update(now, member);
         self.turn_without_member(now);
     }
@@ -311,18 +348,13 @@ impl Gateway {
             && let Some(number) = self.compressed.range(self.decompress_next..).chain(&self.compressed).next().copied()
         {
             self.compressed.remove(&number);
-            self.decompress_next = number + 1;
+            self.decompress_next = ConnectionId(number.0 + 1);
             let Some(protocol) = self.protocol_mut(number) else { continue };
             let mut events = Vec::new();
             protocol.decompress(budget, &mut events);
             events.into_iter().for_each(|event| self.handle(number, event));
             self.active.insert(number);
         }
-    }
-
-    /// Actions for the driver, in their order.
-    pub fn take_actions(&mut self) -> Vec<Action> {
-        self.calls.take_actions()
     }
 
     /// Ends all calls, and tells the clients to go elsewhere.
@@ -338,7 +370,7 @@ impl Gateway {
         self.active.clear();
     }
 
-    fn advance(&mut self, now: Time, number: u64) {
+    fn advance(&mut self, now: Time, number: ConnectionId) {
         let Some(connection) = self.connections.get_mut(&number) else { return };
         let mut events = Vec::new();
         let result = connection.advance(now, &mut events);
@@ -355,26 +387,30 @@ impl Gateway {
     }
 
     /// Closes a connection, after its last output.
-    fn close(&mut self, connection: u64, why: String) {
+    fn close(&mut self, connection: ConnectionId, why: String) {
         self.closed.push((connection, why));
         self.cancel_all(connection);
     }
 
-    fn cancel_all(&mut self, connection: u64) {
-        let streams = (connection, 0)..=(connection, u32::MAX);
-        let calls = self.numbers.range(streams.clone()).map(|(_, call)| *call);
-        for call in calls.collect::<Vec<_>>() {
+    fn cancel_all(&mut self, connection: ConnectionId) {
+        let calls = self.call_of.range(StreamId::all_of(connection)).map(|(stream, _)| stream);
+        let streams = calls.chain(self.unanswered.range(StreamId::all_of(connection)));
+        for stream in streams.copied().collect::<Vec<_>>() {
+            self.cancel(stream);
+        }
+    }
+
+    fn cancel(&mut self, stream: StreamId) {
+        if let Some(call) = self.call_of.get(&stream).copied() {
             self.forget(call);
             self.calls.cancel(call);
-        }
-        for origin in self.unanswered.range(streams).copied().collect::<Vec<_>>() {
-            self.unanswered.remove(&origin);
-            self.leave(connection);
+        } else if self.unanswered.remove(&stream) {
+            self.leave(stream.connection);
         }
     }
 
     /// Takes note that a connection has one call or request less.
-    fn leave(&mut self, connection: u64) {
+    fn leave(&mut self, connection: ConnectionId) {
         if let Some(count) = self.busy.get_mut(&connection) {
             *count -= 1;
             if *count == 0 {
@@ -383,44 +419,35 @@ impl Gateway {
         }
     }
 
-    fn handle(&mut self, connection: u64, event: Event) {
-        let call_of = |stream| self.numbers.get(&(connection, stream)).copied();
+    fn handle(&mut self, connection: ConnectionId, event: Event) {
+        let id = |number| StreamId { connection, number };
         match event {
-            Event::Open { stream, path, needs_leader } => self.open(connection, stream, &path, needs_leader),
-            Event::Message { stream, message } => {
-                if let Some(call) = call_of(stream) {
-                    self.calls.message(call, message);
+            Event::Open { stream, path, needs_leader } => self.open(id(stream), &path, needs_leader),
+            Event::Message { stream, message } => self.deliver(id(stream), CallEvent::Message(message)),
+            Event::End { stream } => self.deliver(id(stream), CallEvent::EndOfMessages),
+            Event::Cancel { stream } => self.cancel(id(stream)),
+            Event::Taken { stream, bytes } => {
+                if let Some(call) = self.call_of.get(&id(stream)) {
+                    self.calls.taken(*call, bytes);
                 }
             }
             Event::Request { stream, request } => {
                 *self.busy.entry(connection).or_default() += 1;
-                self.unanswered.insert((connection, stream));
-                self.requests.push(HttpRequest { connection, stream, request });
+                self.unanswered.insert(id(stream));
+                self.requests.push(HttpRequest { id: HttpRequestId(HttpOrigin::Client(id(stream))), request });
             }
             Event::Responded(status) => *self.responses.entry(status.as_u16()).or_default() += 1,
-            Event::End { stream } => {
-                if let Some(call) = call_of(stream) {
-                    self.calls.end_of_messages(call);
-                }
-            }
-            Event::Cancel { stream } => {
-                if let Some(call) = call_of(stream) {
-                    self.forget(call);
-                    self.calls.cancel(call);
-                } else if self.unanswered.remove(&(connection, stream)) {
-                    self.leave(connection);
-                }
-            }
-            Event::Taken { stream, bytes } => {
-                if let Some(call) = call_of(stream) {
-                    self.calls.taken(call, bytes);
-                }
-            }
         }
     }
 
-    fn open(&mut self, connection: u64, stream: u32, path: &str, needs_leader: bool) {
-        let is_crowded = self.busy.len() >= self.limits.busy && !self.is_busy(connection);
+    fn deliver(&mut self, stream: StreamId, event: CallEvent) {
+        if let Some(call) = self.call_of.get(&stream) {
+            self.calls.deliver(*call, event);
+        }
+    }
+
+    fn open(&mut self, stream: StreamId, path: &str, needs_leader: bool) {
+        let is_crowded = self.busy.len() >= self.limits.busy && !self.is_busy(stream.connection);
         self.refusals.connections += u64::from(is_crowded);
         let refusal = if self.calls.len() >= self.limits.calls || is_crowded {
             error::TOO_MANY_REQUESTS
@@ -428,47 +455,54 @@ impl Gateway {
             error::NO_LEADER
         } else if let Some(serve) = services::find(path) {
             let call = self.calls.start(needs_leader, serve);
-            self.origins.insert(call, (connection, stream));
-            self.numbers.insert((connection, stream), call);
-            *self.busy.entry(connection).or_default() += 1;
+            self.stream_of.insert(call, stream);
+            self.call_of.insert(stream, call);
+            *self.busy.entry(stream.connection).or_default() += 1;
             return;
         } else {
             services::refusal(path)
         };
-        self.finish(connection, stream, Err(refusal));
+        self.finish(stream, Err(refusal));
     }
 
-    fn finish(&mut self, connection: u64, stream: u32, result: Result<(), error::Error>) {
+    fn finish(&mut self, stream: StreamId, result: Result<(), error::Error>) {
         self.refusals.requests += u64::from(result == Err(error::TOO_MANY_REQUESTS));
-        if let Some(protocol) = self.protocol_mut(connection) {
-            protocol.finish(stream, result);
-            self.active.insert(connection);
+        if let Some(protocol) = self.protocol_mut(stream.connection) {
+            protocol.finish(stream.number, result);
+            self.active.insert(stream.connection);
         }
     }
 
     fn deliver_replies(&mut self) {
-        for (call, reply) in self.calls.take_replies() {
-            let Some((connection, stream)) = self.origins.get(&call).copied() else { continue };
-            match reply {
-                Reply::Message(message) => {
+        for output in self.calls.take_outputs() {
+            match output {
+                CallOutput::Message(call, message) => {
+                    let Some(StreamId { connection, number }) = self.stream_of.get(&call).copied() else { continue };
                     if let Some(protocol) = self.connections.get_mut(&connection).and_then(Connection::protocol_mut) {
-                        protocol.send(stream, message, &mut self.shared_replies);
+                        protocol.send(number, message, &mut self.shared_replies);
                         self.active.insert(connection);
                     }
                 }
-                Reply::End(result) => {
-                    self.forget(call);
-                    self.finish(connection, stream, result);
+                CallOutput::End(call, result) => {
+                    if let Some(stream) = self.forget(call) {
+                        self.finish(stream, result);
+                    }
                 }
+                CallOutput::CheckReadiness(check) => {
+                    let request = Request::get("/readyz").body(Bytes::new()).expect("the path is valid");
+                    self.requests.push(HttpRequest { id: HttpRequestId(HttpOrigin::ReadinessCheck(check)), request });
+                }
+                CallOutput::Executed(id, outcome) => self.outcomes.push((id, outcome)),
             }
         }
     }
 
-    fn forget(&mut self, call: u64) {
-        if let Some(origin) = self.origins.remove(&call) {
-            self.numbers.remove(&origin);
-            self.leave(origin.0);
-        }
+    /// Detaches a call from its stream.
+    fn forget(&mut self, call: CallId) -> Option<StreamId> {
+        let stream = self.stream_of.remove(&call)?;
+        self.call_of.remove(&stream);
+        self.leave(stream.connection);
+        Some(stream)
     }
 
     /// Closes the connections that hold most, while all together hold too much.
@@ -482,8 +516,8 @@ impl Gateway {
         }
         while self.memory().exceeds(100) {
             let mut all = self.held.clone();
-            for (call, (connection, _)) in &self.origins {
-                *all.entry(*connection).or_default() += self.calls.held_by(*call);
+            for (call, stream) in &self.stream_of {
+                *all.entry(stream.connection).or_default() += self.calls.memory_of(*call);
             }
             let Some((most, _)) = all.into_iter().max_by_key(|(_, held)| *held) else { return };
             self.held.remove(&most);

@@ -9,9 +9,9 @@
 //! - *Services*: one function for each method translates between the messages of etcd and the requests of the store
 //!   ([`services`]). Revisions, transactions, leases and watches are the store's business.
 //!
-//! The [`Gateway`] joins them. It is a value: its driver gives it received bytes, outcomes and the time, and performs
-//! its [`Action`]s. Futures are only a way to write state machines here. The gateway polls a call when something has
-//! arrived for it, with a waker that does nothing.
+//! The [`Gateway`] joins them. It is a value: its driver gives it received bytes, the node's responses, a
+//! [`MemberStatus`] and the time, and takes bytes to send and requests for the node. Futures are only a way to write
+//! state machines here. The gateway polls a call when something has arrived for it, with a waker that does nothing.
 //!
 //! [`client`] is the other side, with which `ios import --etcd` reads from a server of etcd.
 
@@ -28,17 +28,19 @@ mod gateway;
 mod grpc;
 mod http1;
 mod http2;
+mod ids;
 mod json;
 mod services;
 mod sessions;
 mod shared_replies;
+mod status;
 mod transport;
 mod version;
 #[cfg(test)]
 mod tests;
 
-pub use calls::{Action, Member};
 pub use gateway::{Gateway, HttpRequest, Limits};
 pub use grpc::percent_decoded;
-pub use sessions::{Sessions, first_connection};
+pub use ids::HttpRequestId;
+pub use status::MemberStatus;
 pub use version::Version;

@@ -1,8 +1,7 @@
 //! The port where a member speaks HTTP and the protocol of etcd v3. It may listen on two addresses, which serve the
 //! same.
 //!
-//! This is the driver of an [`iosdb_gateway::Gateway`], which does everything but input and output. Requests of the
-//! store go through [`Sessions`]. Watches and transfers are requests to the node on a local connection of their own.
+//! This is the driver of an [`iosdb_gateway::Gateway`], which does everything but input and output.
 //! Changes of the members go through [`editor`]. [`http`] answers the requests that are no calls of etcd. With a
 //! certificate, the address for clients of etcd speaks [`tls`].
 //!
@@ -30,12 +29,10 @@ use iosdb_core::{
     ids::ConnectionId,
     interface::Input,
     membership::Addresses,
-    message::{Certificate, ClientResponse, Filled, Refusal, Refusals, RequestKey},
+    message::{Certificate, ClientResponse, Filled, Refusals},
     time::{Span, Time},
 };
-use iosdb_gateway::{
-    Action, Gateway, HttpRequest, Limits, Member, Sessions, Version, browsers::Names, first_connection,
-};
+use iosdb_gateway::{Gateway, HttpRequest, HttpRequestId, Limits, Version, browsers::Names};
 use iosdb_net::{
     acceptor::Acceptor,
     log_limiter::LogLimiter,
@@ -64,11 +61,6 @@ const CLOSE_WITHIN: Span = Span::secs(1);
 const PROBE_AFTER: Duration = Duration::from_secs(30);
 /// Failed handshakes that are logged before the rate is limited. They may be those of different clients.
 const HANDSHAKES_LOGGED: u32 = 10;
-/// Numbers of local clients: that of the connection for watches and transfers, and the first one of the sessions.
-const DIRECT: u64 = 0;
-const FIRST_SESSION: u64 = 1;
-/// Commands over HTTP are numbered from here on, and requests of the gateway below.
-const FIRST_COMMAND: u64 = 1 << 63;
 
 /// Addresses of the port for clients of etcd.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -164,19 +156,13 @@ pub(crate) struct EtcdPort {
     gateway: Gateway,
     version: Version,
     text_commands: TextCommands,
-    /// Commands over HTTP without an outcome: the connection and stream of each, and the form of its answer.
-    commands: BTreeMap<u64, (u64, u32, Form)>,
-    last_command: u64,
-    /// Tags of the calls that wait to learn whether this member is ready.
-    readiness_checks: Vec<u64>,
+    /// The form of the answer to each command over HTTP that has no outcome yet.
+    commands: BTreeMap<HttpRequestId, Form>,
     /// Commands refused because too many connections were busy.
     commands_refused: u64,
     metrics: PortMetrics,
     evictions: LogLimiter,
-    sessions: Sessions,
     editor: Editor,
-    /// The connection for requests to the node itself.
-    direct: ConnectionId,
     sockets: BTreeMap<u64, Socket>,
     next: u64,
     readable: BTreeSet<u64>,
@@ -190,24 +176,11 @@ pub(crate) struct EtcdPort {
 
 impl EtcdPort {
     /// The port of a member, which does not listen yet.
-    pub(crate) fn of(
-        config: &ServerConfig,
-        connections_max: usize,
-        seed: u64,
-        metrics: &metrics::Registry,
-        now: Time,
-    ) -> Self {
+    pub(crate) fn of(config: &ServerConfig, connections_max: usize, seed: u64, metrics: &metrics::Registry) -> Self {
         let text_commands = TextCommands::new(&config.options);
         let scheme = if config.etcd.as_ref().is_some_and(|etcd| etcd.tls.is_some()) { "https" } else { "http" };
-        let port = Self::new(
-            (scheme, config.clients.clone()),
-            names(config),
-            text_commands,
-            connections_max,
-            seed,
-            metrics,
-            now,
-        );
+        let port =
+            Self::new((scheme, config.clients.clone()), names(config), text_commands, connections_max, seed, metrics);
         Self { gateway: port.gateway.with_version(config.etcd_version), version: config.etcd_version, ..port }
     }
 
@@ -219,24 +192,19 @@ impl EtcdPort {
         connections_max: usize,
         seed: u64,
         metrics: &metrics::Registry,
-        now: Time,
     ) -> Self {
         let limits = Limits { busy: connections_max - CONNECTIONS_KEPT, ..Limits::default() };
         Self {
             listeners: Vec::new(),
             connections_max,
-            gateway: Gateway::new(scheme, limits).with_names(names),
+            gateway: Gateway::new(scheme, limits, seed).with_names(names),
             version: Version::default(),
             text_commands,
             commands: BTreeMap::new(),
-            last_command: FIRST_COMMAND,
-            readiness_checks: Vec::new(),
             commands_refused: 0,
             metrics: PortMetrics::new(metrics),
             evictions: LogLimiter::default(),
-            sessions: Sessions::new(FIRST_SESSION, seed, now),
             editor: Editor::new(clients),
-            direct: first_connection(DIRECT),
             sockets: BTreeMap::new(),
             next: 0,
             readable: BTreeSet::new(),
@@ -296,20 +264,18 @@ impl EtcdPort {
     pub(crate) fn deadline(&self) -> Option<Time> {
         let is_busy = !self.readable.is_empty() || self.gateway.is_active();
         let now = is_busy.then_some(Time::ZERO);
-        let others =
-            [now, self.deadlines.first(), self.gateway.deadline(), self.sessions.deadline(), self.editor.deadline()];
+        let others = [now, self.deadlines.first(), self.gateway.deadline(), self.editor.deadline()];
         others.into_iter().chain(self.listeners.iter().map(|listener| listener.acceptor.deadline())).flatten().min()
     }
 
     /// Accepts and reads, and closes connections whose time is over.
-    pub(crate) fn turn(&mut self, now: Time, registry: &Registry, scratch: &mut [u8], node: &mut VecDeque<Input>) {
+    pub(crate) fn turn(&mut self, now: Time, registry: &Registry, scratch: &mut [u8]) {
         self.accept(now, registry);
         while let Some(number) = self.deadlines.due(now) {
             self.check(now, number);
         }
         self.read_ready(now, scratch);
-        self.sessions.wake(now, node);
-        self.editor.finish(now).into_iter().for_each(|response| self.gateway.respond(response));
+        self.editor.finish(now).into_iter().for_each(|response| self.gateway.edited(now, response));
     }
 
     /// Reads from connections in rotation, until this iteration's share is used up.
@@ -331,46 +297,37 @@ impl EtcdPort {
         self.gateway.is_active() || self.gateway.deadline().is_some_and(|at| at <= now)
     }
 
-    /// Lets the gateway answer, and performs its actions. Requests to the node are appended to `node`, here and
-    /// below.
-    pub(crate) fn serve(&mut self, now: Time, member: Member, node: &mut VecDeque<Input>) {
+    /// Lets the gateway answer. Requests to the node are appended to `node`, here and below.
+    pub(crate) fn serve(&mut self, now: Time, member: iosdb_gateway::MemberStatus, node: &mut VecDeque<Input>) {
         self.gateway.turn(now, member);
-        for action in self.gateway.take_actions() {
-            match action {
-                Action::Send(request) => node.push_back(Input::Client { connection: self.direct, request }),
-                Action::Edit { tag, edit } => {
-                    self.editor.begin(now, tag, *edit).into_iter().for_each(|refused| self.gateway.respond(refused));
-                }
-                Action::CheckReadiness { tag } => self.readiness_checks.push(tag),
-                submit => self.sessions.submit(now, submit, node),
+        for (tag, edit) in self.gateway.take_edits() {
+            self.editor.begin(now, tag, edit).into_iter().for_each(|refused| self.gateway.edited(now, refused));
+        }
+        self.gateway.take_inputs(node);
+        for (id, outcome) in self.gateway.take_outcomes() {
+            if let Some(form) = self.commands.remove(&id) {
+                self.gateway.respond_to(id, http::answer(&outcome, &form).into_http());
             }
         }
-        self.take_outcomes();
         self.take_output(now);
     }
 
     fn take_output(&mut self, now: Time) {
-        for (number, why) in self.gateway.take_closed() {
+        for (ConnectionId(number), why) in self.gateway.take_closed() {
             self.finish(now, number, &why);
         }
-        self.writable.append(&mut self.gateway.take_unsent());
+        self.writable.extend(self.gateway.take_unsent().into_iter().map(|connection| connection.0));
     }
 
     /// Whether requests wait for [`EtcdPort::answer`].
     pub(crate) fn has_requests(&self) -> bool {
-        self.gateway.has_requests() || !self.readiness_checks.is_empty()
+        self.gateway.has_requests()
     }
 
     /// Answers all requests that are no calls of etcd, pages from `status` and commands through the node.
     pub(crate) fn answer(&mut self, now: Time, status: &MemberStatus, node: &mut VecDeque<Input>) {
-        for tag in std::mem::take(&mut self.readiness_checks) {
-            self.gateway.respond(match http::is_ready(&status.report) {
-                true => ClientResponse::Done { tag },
-                false => ClientResponse::Refused { request: RequestKey::Tag(tag), refusal: Refusal::NotReady },
-            });
-        }
         let follows = status.report.status.leader.is_some_and(|leader| leader != status.report.status.node);
-        for HttpRequest { connection, stream, request } in self.gateway.take_requests() {
+        for HttpRequest { id, request } in self.gateway.take_requests() {
             if request.uri().path() == "/metrics" {
                 self.metrics.sample(&self.gateway, self.tls_status());
             }
@@ -382,20 +339,14 @@ impl EtcdPort {
                     Response::text(503, "not done: too many requests are under way; try again")
                 }
                 Page::Ask(command) => {
-                    self.last_command += 1;
-                    self.commands.insert(self.last_command, (connection, stream, command.form));
-                    let action = Action::Submit {
-                        request: self.last_command,
-                        ask: self.text_commands.ask(command.access, follows),
-                        payload: command.payload,
-                        deadline: now + OUTCOME_WITHIN,
-                        is_urgent: false,
-                    };
-                    self.sessions.submit(now, action, node);
+                    self.commands.insert(id, command.form);
+                    let ask = self.text_commands.ask(command.access, follows);
+                    self.gateway.execute(now, id, ask, command.payload, now + OUTCOME_WITHIN);
+                    self.gateway.take_inputs(node);
                     continue;
                 }
             };
-            self.gateway.respond_to(connection, stream, response.into_http());
+            self.gateway.respond_to(id, response.into_http());
         }
     }
 
@@ -403,8 +354,8 @@ impl EtcdPort {
     pub(crate) fn serve_while_opening(&mut self, now: Time) {
         while self.gateway.is_active() {
             self.gateway.turn_without_member(now);
-            for HttpRequest { connection, stream, request } in self.gateway.take_requests() {
-                self.gateway.respond_to(connection, stream, http::while_opening(&request, self.version).into_http());
+            for HttpRequest { id, request } in self.gateway.take_requests() {
+                self.gateway.respond_to(id, http::while_opening(&request, self.version).into_http());
             }
             self.take_output(now);
         }
@@ -418,28 +369,14 @@ impl EtcdPort {
         response: ClientResponse,
         node: &mut VecDeque<Input>,
     ) {
-        if connection == self.direct {
-            return self.gateway.respond(response);
-        }
-        self.sessions.reply(now, connection, response, node);
-        self.take_outcomes();
+        self.gateway.node_responded(now, connection, response);
+        self.gateway.take_inputs(node);
     }
 
     /// Takes note that the node has closed a connection, which it does when it stops.
     pub(crate) fn hang_up(&mut self, now: Time, connection: ConnectionId, node: &mut VecDeque<Input>) {
-        self.sessions.hang_up(now, connection, node);
-    }
-
-    fn take_outcomes(&mut self) {
-        for (request, outcome) in self.sessions.ended() {
-            match self.commands.remove(&request) {
-                Some((connection, stream, form)) => {
-                    let response = http::answer(&outcome, &form);
-                    self.gateway.respond_to(connection, stream, response.into_http());
-                }
-                None => self.gateway.complete(request, outcome),
-            }
-        }
+        self.gateway.node_closed(now, connection);
+        self.gateway.take_inputs(node);
     }
 
     /// Sends what the sockets take.
@@ -451,12 +388,12 @@ impl EtcdPort {
 
     /// The node has stopped: ends all calls.
     pub(crate) fn stop(&mut self, now: Time) {
-        for (connection, stream, _) in std::mem::take(&mut self.commands).into_values() {
+        for id in std::mem::take(&mut self.commands).into_keys() {
             let response = Response::text(504, "outcome unknown: this member is stopping");
-            self.gateway.respond_to(connection, stream, response.into_http());
+            self.gateway.respond_to(id, response.into_http());
         }
         self.gateway.stop(now);
-        self.writable.append(&mut self.gateway.take_unsent());
+        self.writable.extend(self.gateway.take_unsent().into_iter().map(|connection| connection.0));
     }
 
     /// Whether any answer waits to be sent.
@@ -491,14 +428,14 @@ impl EtcdPort {
             let socket =
                 Socket { pipe, address, tls, active_at: now, is_paused: false, is_closing: false, is_shut_down: false };
             self.sockets.insert(number, socket);
-            self.gateway.connect(number);
+            self.gateway.connect(ConnectionId(number));
             self.next += 1;
         }
     }
 
     /// Closes the connection that was silent for longest, of those that are not busy.
     fn close_longest_silent(&mut self, now: Time) {
-        let idle = self.sockets.iter().filter(|(number, _)| !self.gateway.is_busy(**number));
+        let idle = self.sockets.iter().filter(|(number, _)| !self.gateway.is_busy(ConnectionId(**number)));
         let Some((number, _)) = idle.min_by_key(|(_, socket)| socket.active_at) else { return };
         self.close(now, *number, "it was silent for longest, and others need room");
         self.metrics.evicted.inc();
@@ -516,14 +453,14 @@ impl EtcdPort {
         } else if socket.is_closing {
             Some(socket.active_at + CLOSE_WITHIN)
         } else {
-            self.gateway.deadline_of(number)
+            self.gateway.deadline_of(ConnectionId(number))
         }
     }
 
     /// The deadline of a connection has passed, unless something has happened since it was set.
     fn check(&mut self, now: Time, number: u64) {
         match self.deadline_of(number) {
-            Some(at) if at <= now && self.gateway.retire(now, number) => {
+            Some(at) if at <= now && self.gateway.retire(now, ConnectionId(number)) => {
                 self.deadlines.set(number, self.deadline_of(number));
             }
             Some(at) if at <= now => self.close(now, number, "its time limit has passed"),
@@ -534,10 +471,10 @@ impl EtcdPort {
     fn read(&mut self, now: Time, number: u64, scratch: &mut [u8], share: &mut usize) {
         let Some(socket) = self.sockets.get_mut(&number) else { return };
         let gateway = &mut self.gateway;
-        if !gateway.takes_input(number) {
+        if !gateway.takes_input(ConnectionId(number)) {
             socket.is_paused = true;
             // A call may wait for ever, and then nothing else would show that its client is gone.
-            if socket.pipe.has_ended() && gateway.has_call(number) {
+            if socket.pipe.has_ended() && gateway.has_call(ConnectionId(number)) {
                 self.close(now, number, "closed by the client");
             }
             return;
@@ -549,8 +486,8 @@ impl EtcdPort {
             if !is_closing && decrypted.is_ok() {
                 socket.active_at = if has_unsent { socket.active_at } else { now };
                 match &mut socket.tls {
-                    Some(tls) => decrypted = tls.receive(bytes, |plain| gateway.receive(number, plain)),
-                    None => gateway.receive(number, bytes),
+                    Some(tls) => decrypted = tls.receive(bytes, |plain| gateway.receive(ConnectionId(number), plain)),
+                    None => gateway.receive(ConnectionId(number), bytes),
                 }
             }
             Ok(())
@@ -562,11 +499,11 @@ impl EtcdPort {
         match result {
             Ok(()) if socket.pipe.is_readable() => _ = self.readable.insert(number),
             Ok(()) => {}
-            Err(Broken::Closed) if !is_closing => gateway.end_of_input(number),
+            Err(Broken::Closed) if !is_closing => gateway.end_of_input(ConnectionId(number)),
             Err(broken) => return self.close(now, number, &broken.to_string()),
         }
         if let Err(why) = decrypted {
-            self.gateway.disconnect(number);
+            self.gateway.disconnect(ConnectionId(number));
             self.report_handshake(now, number);
             self.finish(now, number, &why);
         }
@@ -588,14 +525,14 @@ impl EtcdPort {
         let Some(socket) = self.sockets.get_mut(&number) else { return };
         (socket.is_closing, socket.active_at) = (true, now);
         loop {
-            let output = self.gateway.take_output(number);
+            let output = self.gateway.take_output(ConnectionId(number));
             if output.is_empty() {
                 break;
             }
             socket.push(output);
         }
         socket.tls.iter_mut().for_each(Session::close);
-        self.gateway.disconnect(number);
+        self.gateway.disconnect(ConnectionId(number));
         self.writable.insert(number);
     }
 
@@ -613,7 +550,8 @@ impl EtcdPort {
             if socket.pipe.queued() < queued {
                 socket.active_at = now;
             }
-            let output = if socket.pipe.queued() > 0 { Bytes::new() } else { self.gateway.take_output(number) };
+            let output =
+                if socket.pipe.queued() > 0 { Bytes::new() } else { self.gateway.take_output(ConnectionId(number)) };
             if output.is_empty() {
                 break;
             }
@@ -625,7 +563,7 @@ impl EtcdPort {
             let _ = socket.pipe.end();
             self.readable.insert(number);
         }
-        if socket.is_paused && self.gateway.takes_input(number) {
+        if socket.is_paused && self.gateway.takes_input(ConnectionId(number)) {
             socket.is_paused = false;
             self.readable.insert(number);
         }
@@ -637,7 +575,7 @@ impl EtcdPort {
         if self.sockets.remove(&number).is_none() {
             return;
         }
-        self.gateway.disconnect(number);
+        self.gateway.disconnect(ConnectionId(number));
         self.deadlines.set(number, None);
         self.readable.remove(&number);
         self.writable.remove(&number);

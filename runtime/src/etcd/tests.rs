@@ -67,7 +67,7 @@ fn side(status: Status) -> Side {
     let text_commands = TextCommands::new(&Options::default());
     let names = Names::default();
     let metrics = metrics::Registry::default();
-    let mut port = EtcdPort::new(("http", String::new()), names, text_commands, CONNECTIONS, 1, &metrics, Time(1));
+    let mut port = EtcdPort::new(("http", String::new()), names, text_commands, CONNECTIONS, 1, &metrics);
     port.listen(listener, "HTTP", None);
     NoteLog::new(&metrics).record(Time(1), &Note::Whole, true);
     Side { poll, port, address, now: Time(1), status, lag: Some(0), storage: Storage::Writable, node: VecDeque::new() }
@@ -90,8 +90,8 @@ impl Side {
                 other => panic!("{other:?}"),
             }
         }
-        self.port.turn(self.now, self.poll.registry(), &mut [0; 4096], &mut self.node);
-        let member = Member {
+        self.port.turn(self.now, self.poll.registry(), &mut [0; 4096]);
+        let member = iosdb_gateway::MemberStatus {
             status: self.status.clone(),
             oldest: Revision(1),
             usage: Default::default(),

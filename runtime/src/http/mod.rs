@@ -13,7 +13,6 @@ mod response;
 
 pub(crate) use command::{Form, answer};
 pub(crate) use pages::{Page, page, while_opening};
-pub(crate) use probes::is_ready;
 pub(crate) use response::Response;
 
 use iosdb_core::ids::NodeId;

@@ -46,11 +46,6 @@ pub(super) fn included(uri: &Uri, report: &Report) -> Vec<Check> {
     checks::readiness(report).into_iter().filter(is_in).collect()
 }
 
-/// Whether `/readyz` answers with 200.
-pub(crate) fn is_ready(report: &Report) -> bool {
-    checks::readiness(report).iter().all(|check| check.failed.is_none())
-}
-
 /// Whether a path is `page` or one below it.
 pub(super) fn is_below(path: &str, page: &str) -> bool {
     path.strip_prefix(page).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))

@@ -6,9 +6,10 @@
 
 use super::{outcome, request};
 use crate::{
-    calls::{Call, Member},
+    calls::Call,
     error::{Code, Error},
     messages::etcdserverpb::{AlarmMember, AlarmRequest, AlarmResponse, AlarmType, alarm_request::AlarmAction},
+    status::{MemberStatus, member_id},
 };
 use iosdb_core::{
     client::Ask,
@@ -37,7 +38,7 @@ pub async fn alarm(call: &Call, asked: AlarmRequest) -> Result<AlarmResponse, Er
             Vec::from_iter((is_active || was_raised).then_some(alarm))
         }
     };
-    let header = call.header(call.member(|member| member.status.revision));
+    let header = call.local_header();
     Ok(AlarmResponse { header, alarms: alarms.into_iter().map(to_message).collect() })
 }
 
@@ -55,14 +56,14 @@ async fn check_writable(call: &Call) -> Result<(), Error> {
 }
 
 /// The alarms, and any failure of the disk, as the `errors` of `Maintenance/Status`.
-pub(super) fn errors(member: &Member) -> impl Iterator<Item = String> {
+pub(super) fn errors(member: &MemberStatus) -> impl Iterator<Item = String> {
     let alarms = active(member).into_iter().map(|alarm| format!("memberID:{} alarm:{} ", alarm.member, alarm.kind));
     alarms.chain(disk_error(member))
 }
 
-fn active(member: &Member) -> Vec<Alarm> {
+fn active(member: &MemberStatus) -> Vec<Alarm> {
     let mut alarms = member.usage.alarms.clone();
-    let no_space = Alarm { member: Member::id_of(member.status.node), kind: AlarmKind::NoSpace };
+    let no_space = Alarm { member: member_id(member.status.node), kind: AlarmKind::NoSpace };
     if (member.usage.state.exceeds(100) || member.storage == Storage::Full) && !alarms.contains(&no_space) {
         alarms.push(no_space);
     }
@@ -70,7 +71,7 @@ fn active(member: &Member) -> Vec<Alarm> {
 }
 
 /// A failure of the disk for which etcd has no alarm.
-fn disk_error(member: &Member) -> Option<String> {
+fn disk_error(member: &MemberStatus) -> Option<String> {
     let has_failed = !matches!(member.storage, Storage::Writable | Storage::Full);
     has_failed.then(|| format!("this member cannot write to its disk: {}", member.storage))
 }

@@ -2,13 +2,13 @@
 //! learner, which the configuration does not list.
 
 use crate::{
-    calls::{Call, Member},
+    calls::Call,
     error::{self, Code, Error},
     messages::etcdserverpb::{
         self, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest,
         MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse,
-        ResponseHeader,
     },
+    status::member_id,
 };
 use iosdb_core::{
     ids::{NodeId, NodeSet},
@@ -36,23 +36,23 @@ pub async fn add(call: &Call, add: MemberAddRequest) -> Result<MemberAddResponse
         roster = change(call, Edit { add: NodeSet::only(id), ..Edit::default() }).await?;
     }
     let members = listed(call, &roster);
-    let member = members.iter().find(|member| member.id == Member::id_of(id)).cloned();
-    Ok(MemberAddResponse { header: header(call), member, members })
+    let member = members.iter().find(|member| member.id == member_id(id)).cloned();
+    Ok(MemberAddResponse { header: call.local_header(), member, members })
 }
 
 pub async fn promote(call: &Call, promote: MemberPromoteRequest) -> Result<MemberPromoteResponse, Error> {
     let roster = roster(call).await?;
-    let Some((id, _)) = newcomers(&roster).find(|(id, _)| Member::id_of(**id) == promote.id) else {
+    let Some((id, _)) = newcomers(&roster).find(|(id, _)| member_id(**id) == promote.id) else {
         return Err(voter(&roster, promote.id).map_or(error::MEMBER_NOT_FOUND, |_| error::NOT_LEARNER));
     };
     let roster = change(call, Edit { add: NodeSet::only(*id), ..Edit::default() }).await?;
-    Ok(MemberPromoteResponse { header: header(call), members: listed(call, &roster) })
+    Ok(MemberPromoteResponse { header: call.local_header(), members: listed(call, &roster) })
 }
 
 pub async fn remove(call: &Call, remove: MemberRemoveRequest) -> Result<MemberRemoveResponse, Error> {
     let id = voter(&roster(call).await?, remove.id)?;
     let roster = change(call, Edit { remove: NodeSet::only(id), ..Edit::default() }).await?;
-    Ok(MemberRemoveResponse { header: header(call), members: listed(call, &roster) })
+    Ok(MemberRemoveResponse { header: call.local_header(), members: listed(call, &roster) })
 }
 
 pub async fn update(call: &Call, update: MemberUpdateRequest) -> Result<MemberUpdateResponse, Error> {
@@ -64,16 +64,12 @@ pub async fn update(call: &Call, update: MemberUpdateRequest) -> Result<MemberUp
     }
     let addresses = Addresses { peer: Some(peer), ..Addresses::default() };
     let roster = change(call, Edit { moves: [(id, addresses)].into(), ..Edit::default() }).await?;
-    Ok(MemberUpdateResponse { header: header(call), members: listed(call, &roster) })
-}
-
-fn header(call: &Call) -> Option<ResponseHeader> {
-    call.header(call.member(|member| member.status.revision))
+    Ok(MemberUpdateResponse { header: call.local_header(), members: listed(call, &roster) })
 }
 
 /// The roster of this member.
 async fn roster(call: &Call) -> Result<Roster, Error> {
-    roster_in(call.ask(|tag| ClientRequest::Roster { tag }).await?)
+    roster_in(call.ask_node(|tag| ClientRequest::Roster { tag }).await?)
 }
 
 /// Changes the configuration. Returns the leader's roster after that.
@@ -99,12 +95,12 @@ fn newcomers(roster: &Roster) -> impl Iterator<Item = (&NodeId, &Disk)> {
 
 /// The member that clients of etcd know by this id.
 fn voter(roster: &Roster, id: u64) -> Result<NodeId, Error> {
-    roster.voters.keys().copied().find(|node| Member::id_of(*node) == id).ok_or(error::MEMBER_NOT_FOUND)
+    roster.voters.keys().copied().find(|node| member_id(*node) == id).ok_or(error::MEMBER_NOT_FOUND)
 }
 
 fn listed(call: &Call, roster: &Roster) -> Vec<etcdserverpb::Member> {
     let member = |(id, Disk { addresses, .. }): (&NodeId, &Disk)| etcdserverpb::Member {
-        id: Member::id_of(*id),
+        id: member_id(*id),
         name: id.to_string(),
         peer_ur_ls: addresses.peer.iter().map(|peer| format!("http://{peer}")).collect(),
         client_ur_ls: addresses.etcd.iter().map(|etcd| format!("{}://{etcd}", call.scheme())).collect(),

@@ -4,7 +4,7 @@
 
 use super::decode;
 use crate::{
-    calls::{Call, News},
+    calls::{Call, CallEvent},
     error::{self, Error},
 };
 use iosdb_core::time::Span;
@@ -37,24 +37,24 @@ pub struct HealthListResponse {
     pub statuses: BTreeMap<String, HealthCheckResponse>,
 }
 
-async fn status(call: &Call, service: &str) -> Result<HealthCheckResponse, Error> {
+async fn status(call: &Call, service: &str) -> HealthCheckResponse {
     let status = match service {
-        "" if !call.is_ready().await? => NOT_SERVING,
+        "" if !call.is_ready().await => NOT_SERVING,
         "" | LIVENESS => SERVING,
         _ => SERVICE_UNKNOWN,
     };
-    Ok(HealthCheckResponse { status })
+    HealthCheckResponse { status }
 }
 
 pub async fn check(call: &Call, request: HealthCheckRequest) -> Result<HealthCheckResponse, Error> {
-    let response = status(call, &request.service).await?;
+    let response = status(call, &request.service).await;
     if response.status == SERVICE_UNKNOWN { Err(error::UNKNOWN_SERVICE) } else { Ok(response) }
 }
 
 pub async fn list(call: &Call, (): ()) -> Result<HealthListResponse, Error> {
     let mut statuses = BTreeMap::new();
     for service in ["", LIVENESS] {
-        statuses.insert(service.to_owned(), status(call, service).await?);
+        statuses.insert(service.to_owned(), status(call, service).await);
     }
     Ok(HealthListResponse { statuses })
 }
@@ -64,11 +64,11 @@ pub async fn watch(call: &Call) -> Result<(), Error> {
     let request: HealthCheckRequest = decode(call.message().await.ok_or(error::NO_MESSAGE)?)?;
     let mut last = None;
     loop {
-        let response = status(call, &request.service).await?;
+        let response = status(call, &request.service).await;
         if last.replace(response.status) != Some(response.status) {
             call.send(&response).await;
         }
         let next = call.now() + CHECK_EVERY;
-        while !matches!(call.next(Some(next)).await, News::Timeout) {}
+        while !matches!(call.next_event(Some(next)).await, CallEvent::Timeout) {}
     }
 }

@@ -51,7 +51,7 @@ pub async fn keep_alive(call: &Call) -> Result<(), Error> {
     while let Some(first) = call.message().await {
         let mut ids = vec![decode::<LeaseKeepAliveRequest>(first)?.id];
         while ids.len() < REFRESHED_MAX
-            && let Some(message) = call.waiting_message()
+            && let Some(message) = call.buffered_message()
         {
             ids.push(decode::<LeaseKeepAliveRequest>(message)?.id);
         }

@@ -4,12 +4,13 @@
 use super::{alarms, outcome, request};
 use crate::{
     backup::{Encoder, Head, Progress},
-    calls::{Call, Member},
+    calls::Call,
     error::{self, Error},
     messages::etcdserverpb::{
         DefragmentRequest, DefragmentResponse, HashKvRequest, HashKvResponse, HashRequest, HashResponse,
         MoveLeaderRequest, MoveLeaderResponse, SnapshotResponse, StatusRequest, StatusResponse,
     },
+    status::member_id,
 };
 use bytes::Bytes;
 use iosdb_core::{
@@ -35,7 +36,7 @@ pub async fn status(call: &Call, _: StatusRequest) -> Result<StatusResponse, Err
             header: call.header(status.revision),
             version: call.version().to_string(),
             db_size: state.used.cast_signed(),
-            leader: status.leader.map_or(0, Member::id_of),
+            leader: status.leader.map_or(0, member_id),
             raft_index: status.commit_index.0,
             raft_term: member.term(),
             raft_applied_index: status.applied.0,
@@ -57,12 +58,17 @@ pub async fn defragment(_: &Call, _: DefragmentRequest) -> Result<DefragmentResp
 /// A leader may also be asked to keep its role. As in etcd, the reply has no header.
 pub async fn move_leader(call: &Call, to: MoveLeaderRequest) -> Result<MoveLeaderResponse, Error> {
     let members = call.member(|member| member.status.members.clone());
-    let target = members.into_iter().find(|node| Member::id_of(*node) == to.target_id);
+    let target = members.into_iter().find(|node| member_id(*node) == to.target_id);
     let target: NodeId = target.ok_or(error::BAD_TRANSFEREE)?;
-    if !call.member(|member| member.status.node == target && member.status.leader == Some(target)) {
-        call.transfer(target).await?;
+    if call.member(|member| member.status.node == target && member.status.leader == Some(target)) {
+        return Ok(MoveLeaderResponse::default());
     }
-    Ok(MoveLeaderResponse::default())
+    match call.ask_node(|tag| ClientRequest::Transfer { tag, to: Some(target) }).await? {
+        ClientResponse::Done { .. } => Ok(MoveLeaderResponse::default()),
+        ClientResponse::Refused { refusal: Refusal::NotLeader { .. }, .. } => Err(error::NOT_LEADER),
+        ClientResponse::Refused { refusal, .. } => Err(refusal.into()),
+        _ => Err(error::UNEXPECTED),
+    }
 }
 
 /// A hash of all keys at a revision, from this member's own state, which is read in pieces. It is equal at all members
@@ -148,7 +154,7 @@ async fn durable_snapshot(call: &Call, revision: Revision) -> Result<DurableSnap
         let (reached, applied) = call.member(|member| (member.status.revision, member.status.applied));
         if reached >= revision && applied > Index(0) {
             let above = *above.get_or_insert(applied);
-            match call.ask(|tag| ClientRequest::Snapshot { tag, above }).await? {
+            match call.ask_node(|tag| ClientRequest::Snapshot { tag, above }).await? {
                 ClientResponse::Snapshot { snapshot: Some(snapshot), .. } => return Ok(*snapshot),
                 ClientResponse::Snapshot { written, .. } if progress.advance(written) => {
                     deadline = call.now() + SNAPSHOT_STALLS_MAX;
@@ -158,16 +164,16 @@ async fn durable_snapshot(call: &Call, revision: Revision) -> Result<DurableSnap
                 _ => return Err(error::UNEXPECTED),
             }
         }
-        call.pause(RETRY_AFTER).await;
+        call.sleep(RETRY_AFTER).await;
     }
     Err(error::TIMED_OUT)
 }
 
 async fn snapshot_block(call: &Call, seal: SnapshotSeal, number: u64) -> Result<Bytes, Error> {
     loop {
-        match call.ask(|tag| ClientRequest::SnapshotBlock { tag, seal, number }).await? {
+        match call.ask_node(|tag| ClientRequest::SnapshotBlock { tag, seal, number }).await? {
             ClientResponse::SnapshotBlock { payload, .. } => return Ok(payload),
-            ClientResponse::Refused { refusal: Refusal::Overloaded { .. }, .. } => call.pause(RETRY_AFTER).await,
+            ClientResponse::Refused { refusal: Refusal::Overloaded { .. }, .. } => call.sleep(RETRY_AFTER).await,
             ClientResponse::Refused { refusal, .. } => return Err(refusal.into()),
             // The member has another snapshot by now.
             _ => return Err(error::SNAPSHOT_REPLACED),

@@ -14,7 +14,7 @@ mod transactions;
 mod watches;
 
 use crate::{
-    calls::Call,
+    calls::{Call, CallFuture},
     error::{self, Error},
     messages::{
         etcdserverpb::{AuthDisableRequest, AuthDisableResponse, AuthStatusRequest, AuthStatusResponse},
@@ -25,12 +25,9 @@ use bytes::Bytes;
 use iosdb_store as store;
 use iosdb_store::{Keys, Operation, Pair, Reply, codec::encode_list};
 use prost::Message;
-use std::pin::Pin;
-
-type Serving = Pin<Box<dyn Future<Output = Result<(), Error>>>>;
 
 /// The function that serves a method, by the path of its requests.
-pub(crate) fn find(path: &str) -> Option<fn(Call) -> Serving> {
+pub(crate) fn find(path: &str) -> Option<fn(Call) -> CallFuture> {
     macro_rules! methods {
         ($($path:literal => $serve:ident($function:path),)*) => {
             match path {
@@ -109,12 +106,11 @@ fn decode<Q: Message + Default>(message: Bytes) -> Result<Q, Error> {
 
 /// Authentication is always off, so there is nothing to do.
 async fn auth_disable(call: &Call, _: AuthDisableRequest) -> Result<AuthDisableResponse, Error> {
-    Ok(AuthDisableResponse { header: call.header(call.member(|member| member.status.revision)) })
+    Ok(AuthDisableResponse { header: call.local_header() })
 }
 
 async fn auth_status(call: &Call, _: AuthStatusRequest) -> Result<AuthStatusResponse, Error> {
-    let revision = call.member(|member| member.status.revision);
-    Ok(AuthStatusResponse { header: call.header(revision), enabled: false, auth_revision: 1 })
+    Ok(AuthStatusResponse { header: call.local_header(), enabled: false, auth_revision: 1 })
 }
 
 // ---- Translation between the messages of etcd and those of the store.

@@ -5,7 +5,7 @@
 
 use super::{outcome, request};
 use crate::{
-    calls::{Call, News},
+    calls::{Call, CallEvent},
     error::{self, Error},
 };
 use bytes::Bytes;
@@ -108,7 +108,7 @@ async fn take_place(call: &Call, key: Bytes, lease: LeaseId, value: &[u8]) -> Re
             Err(error) if may_appear || error == error::TIMED_OUT => may_appear = true,
             result => break result?,
         }
-        call.pause(RETRY_AFTER).await;
+        call.sleep(RETRY_AFTER).await;
     };
     let Outcome::Branch { outcomes, .. } = outcome(&reply)? else { return Err(error::UNEXPECTED) };
     match outcomes.first() {
@@ -158,16 +158,16 @@ pub(super) async fn change(call: &Call, watch: Watch<'_>, from: Revision) -> Res
     let watch = call.watch(watch.to_bytes(), from, CREDIT);
     let mut retry_at = None;
     loop {
-        match call.next(retry_at).await {
-            News::Events { watch: of, payload, .. } if of == watch && !payload.is_empty() => {
+        match call.next_event(retry_at).await {
+            CallEvent::WatchEvents { watch: of, payload, .. } if of == watch && !payload.is_empty() => {
                 call.unwatch(watch);
                 return Ok(());
             }
-            News::WatchRefused { watch: of, refusal: Refusal::Overloaded { .. } } if of == watch => {
+            CallEvent::WatchRefused { watch: of, refusal: Refusal::Overloaded { .. } } if of == watch => {
                 return Err(error::TOO_MANY_REQUESTS);
             }
-            News::WatchRefused { watch: of, .. } if of == watch => retry_at = Some(call.now() + RETRY_AFTER),
-            News::Timeout => return Ok(()),
+            CallEvent::WatchRefused { watch: of, .. } if of == watch => retry_at = Some(call.now() + RETRY_AFTER),
+            CallEvent::Timeout => return Ok(()),
             _ => {}
         }
     }

@@ -10,8 +10,9 @@
 
 use super::{decode, key_value, keys};
 use crate::{
-    calls::{Call, News},
+    calls::{Call, CallEvent},
     error::{self, Error},
+    ids::RequestId,
     messages::{
         etcdserverpb::{
             WatchCreateRequest, WatchRequest, WatchResponse, watch_create_request::FilterType,
@@ -48,7 +49,7 @@ const ENDED_MAX: usize = 1024;
 
 struct Opened {
     /// Its number at the member; `None` while it waits to be opened again.
-    tag: Option<u64>,
+    tag: Option<RequestId>,
     reopen_at: Time,
     pause: Span,
     payload: Bytes,
@@ -71,7 +72,7 @@ struct Opened {
 struct Stream<'c> {
     call: &'c Call,
     watches: BTreeMap<i64, Opened>,
-    tags: BTreeMap<u64, i64>,
+    tags: BTreeMap<RequestId, i64>,
     /// Watches that this member has ended. As in etcd, their clients may still cancel them, and get an answer.
     ended: BTreeSet<i64>,
     last: i64,
@@ -101,13 +102,13 @@ pub async fn watch(call: &Call) -> Result<(), Error> {
     };
     loop {
         let deadline = [stream.retry_at, stream.notices_at].into_iter().flatten().min();
-        match call.next(deadline).await {
-            News::Message(message) => stream.handle(decode(message)?).await,
+        match call.next_event(deadline).await {
+            CallEvent::Message(message) => stream.handle(decode(message)?).await,
             // Events go on. A client of the JSON gateway, for example, sends all its requests at once.
-            News::End => {}
-            News::Events { watch, next, payload } => stream.pass_on(watch, next, &payload).await,
-            News::WatchRefused { watch, refusal } => stream.refused(watch, &refusal).await,
-            News::Timeout => stream.wake(),
+            CallEvent::EndOfMessages => {}
+            CallEvent::WatchEvents { watch, next, payload } => stream.pass_on(watch, next, &payload).await,
+            CallEvent::WatchRefused { watch, refusal } => stream.refused(watch, &refusal).await,
+            CallEvent::Timeout => stream.wake(),
         }
     }
 }
@@ -136,8 +137,7 @@ impl Stream<'_> {
 
     /// An empty response with the revision of this member.
     fn response(&self) -> WatchResponse {
-        let revision = self.call.member(|member| member.status.revision);
-        WatchResponse { header: self.call.header(revision), ..Default::default() }
+        WatchResponse { header: self.call.local_header(), ..Default::default() }
     }
 
     async fn create(&mut self, create: WatchCreateRequest) {
@@ -204,7 +204,7 @@ impl Stream<'_> {
             let revision = loop {
                 match self.call.latest_revision(Ask::Read(ReadMode::Leader)).await {
                     Ok(revision) => break revision,
-                    Err(_) => self.call.pause(RETRY_AFTER).await,
+                    Err(_) => self.call.sleep(RETRY_AFTER).await,
                 }
             };
             self.current = (received, revision);
@@ -234,7 +234,7 @@ impl Stream<'_> {
     }
 
     /// Sends events to the client, and a notice of progress if one is due.
-    async fn pass_on(&mut self, tag: u64, next: Revision, payload: &Bytes) {
+    async fn pass_on(&mut self, tag: RequestId, next: Revision, payload: &Bytes) {
         let Some(id) = self.tags.get(&tag).copied() else { return };
         let watch = self.watches.get_mut(&id).expect("its tag is known");
         // Every event before `next` is in this response or in earlier ones.
@@ -274,7 +274,7 @@ impl Stream<'_> {
     }
 
     /// A watch has ended at the member. It is opened again, unless its events are compacted or the member has no room.
-    async fn refused(&mut self, tag: u64, refusal: &Refusal) {
+    async fn refused(&mut self, tag: RequestId, refusal: &Refusal) {
         let Some(id) = self.tags.remove(&tag) else { return };
         let watch = self.watches.get_mut(&id).expect("its tag is known");
         watch.tag = None;

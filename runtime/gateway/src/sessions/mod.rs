@@ -1,121 +1,174 @@
-//! The sessions by which requests in the protocol of etcd reach the node of this process.
+//! The gateway's only way to the cluster: local connections to the node of its member.
 //!
-//! A session has at most 64 writes in flight, so there are as many as the load needs. Beyond all of them, requests are
-//! refused. Urgent requests have a session of their own, so that leases are kept and health checks answered under any
-//! load.
+//! Reads and writes of the store go through a pool of [sessions](session). A session has at most 64 writes in flight,
+//! so the pool grows with the load. When it is exhausted, requests are refused. Urgent requests have a session of their
+//! own, so that leases are kept alive and health checks answered under any load.
+//!
+//! Watches and requests about the member itself need no session. They use the [`DIRECT`] connection.
 
-mod local_client;
+mod session;
 
-pub use local_client::first_connection;
-
-use crate::Action;
+use crate::ids::RequestId;
+use bytes::Bytes;
 use iosdb_core::{
-    client::{Outcome, WhyNotDone},
+    client::{Ask, ClientInput, OperationId, Outcome, WhyNotDone},
     ids::ConnectionId,
     interface::Input,
-    message::ClientResponse,
+    message::{ClientRequest, ClientResponse},
     time::Time,
 };
-use local_client::{LocalClient, user_of};
-use std::collections::VecDeque;
+use session::{Outbox, Session};
 
-/// Operations of one session at a time.
-const SHARE: usize = 64;
+/// The connection for requests without a session.
+pub(crate) const DIRECT: ConnectionId = ConnectionId(ConnectionId::FIRST_LOCAL);
+/// Connections that each session may use one after the other. So the number of a connection identifies its session.
+const CONNECTIONS_PER_SESSION: u64 = 1 << 40;
+const REQUESTS_PER_SESSION: usize = 64;
 /// Sessions besides the one for urgent requests.
 const SESSIONS_MAX: usize = 64;
+/// The index of the session for urgent requests.
+const URGENT: usize = 0;
 
-/// - The first client has the urgent requests.
-/// - The client at position P is the local client number `first` + P of the node.
+/// A read or write of the store.
+pub(crate) struct StoreRequest {
+    pub ask: Ask,
+    pub payload: Bytes,
+    /// The outcome is known by this time, or reported as unknown.
+    pub deadline: Time,
+    /// It keeps a lease alive or checks the health, and must not wait behind many other requests.
+    pub is_urgent: bool,
+}
+
 #[derive(Debug)]
-pub struct Sessions {
-    clients: Vec<LocalClient>,
-    first: u64,
+pub(crate) struct Sessions {
+    pool: Vec<Session>,
     seed: u64,
-    refused: Vec<(u64, Outcome)>,
+    outbox: Outbox,
 }
 
 impl Sessions {
-    pub fn new(first: u64, seed: u64, now: Time) -> Self {
-        Self { clients: vec![LocalClient::new(first, seed, now)], first, seed, refused: Vec::new() }
+    pub fn new(seed: u64) -> Self {
+        Self { pool: Vec::new(), seed, outbox: Outbox::default() }
     }
 
+    /// When [`Sessions::wake`] is due.
     pub fn deadline(&self) -> Option<Time> {
-        self.clients.iter().filter_map(LocalClient::deadline).min()
+        self.pool.iter().filter_map(Session::deadline).min()
     }
 
-    pub fn wake(&mut self, now: Time, node: &mut VecDeque<Input>) {
-        self.clients.iter_mut().for_each(|client| client.wake(now, node));
+    /// Retries requests, ends those that have timed out, and keeps the sessions alive.
+    pub fn wake(&mut self, now: Time) {
+        for session in self.pool.iter_mut().filter(|session| session.deadline().is_some_and(|at| at <= now)) {
+            session.step(now, ClientInput::Wake, &mut self.outbox);
+        }
     }
 
-    /// Submits a request, given as an [`Action::Submit`].
-    pub fn submit(&mut self, now: Time, action: Action, node: &mut VecDeque<Input>) {
-        let Action::Submit { request, ask, payload, deadline, is_urgent } = action else {
-            unreachable!("other actions are for the node itself")
+    /// Sends a request on the [`DIRECT`] connection, once.
+    pub fn send(&mut self, request: ClientRequest) {
+        self.outbox.inputs.push(Input::Client { connection: DIRECT, request });
+    }
+
+    /// Executes a request at most once. [`Sessions::next_outcome`] returns exactly one outcome for it.
+    pub fn submit(&mut self, now: Time, id: RequestId, request: StoreRequest) {
+        let StoreRequest { ask, payload, deadline, is_urgent } = request;
+        // The first session with room takes it, so that a low load needs few sessions.
+        let has_room = |index: &usize| self.pool.get(*index).is_none_or(|it| it.outstanding() < REQUESTS_PER_SESSION);
+        let Some(index) = (if is_urgent { Some(URGENT) } else { (1..=SESSIONS_MAX).find(has_room) }) else {
+            let why = WhyNotDone::QueueFull { limit: REQUESTS_PER_SESSION * SESSIONS_MAX };
+            return self.outbox.outcomes.push_back((id, Outcome::NotDone { why }));
         };
-        let place = if is_urgent { Some(0) } else { self.free_client(now) };
-        match place {
-            Some(place) => self.clients[place].submit(now, request, ask, payload, deadline, node),
-            None => {
-                let why = WhyNotDone::QueueFull { limit: SHARE * SESSIONS_MAX };
-                self.refused.push((request, Outcome::NotDone { why }));
-            }
+        for new in self.pool.len() as u64..=index as u64 {
+            let connection = ConnectionId(DIRECT.0 + (new + 1) * CONNECTIONS_PER_SESSION);
+            self.pool.push(Session::new(connection, self.seed.wrapping_add(new), now));
+        }
+        let is_urgent = iosdb_store::is_refresh(&payload);
+        let input = ClientInput::Submit { operation: OperationId(id.0), ask, payload, deadline, is_urgent };
+        self.pool[index].step(now, input, &mut self.outbox);
+    }
+
+    /// Takes a response of the node on the connection of a session.
+    pub fn receive(&mut self, now: Time, connection: ConnectionId, response: ClientResponse) {
+        if let Some(index) = self.index_of(connection) {
+            self.pool[index].receive(now, response, &mut self.outbox);
         }
     }
 
-    /// The first client with room, so that few requests share few sessions.
-    fn free_client(&mut self, now: Time) -> Option<usize> {
-        let free = self.clients.iter().skip(1).position(|client| client.outstanding() < SHARE);
-        if free.is_none() && self.clients.len() <= SESSIONS_MAX {
-            let number = self.clients.len() as u64;
-            self.clients.push(LocalClient::new(self.first + number, self.seed.wrapping_add(number), now));
-            return Some(self.clients.len() - 1);
-        }
-        free.map(|place| place + 1)
-    }
-
-    pub fn reply(&mut self, now: Time, connection: ConnectionId, response: ClientResponse, node: &mut VecDeque<Input>) {
-        if let Some(client) = self.client(connection) {
-            client.reply(now, connection, response, node);
+    /// The node has closed a connection.
+    pub fn closed(&mut self, now: Time, connection: ConnectionId) {
+        if let Some(index) = self.index_of(connection) {
+            self.pool[index].closed(now, &mut self.outbox);
         }
     }
 
-    pub fn hang_up(&mut self, now: Time, connection: ConnectionId, node: &mut VecDeque<Input>) {
-        if let Some(client) = self.client(connection) {
-            client.hang_up(now, connection, node);
-        }
+    /// The session that uses a connection now. A late response on an earlier connection must be discarded.
+    fn index_of(&self, connection: ConnectionId) -> Option<usize> {
+        let index = (connection.0.checked_sub(DIRECT.0)? / CONNECTIONS_PER_SESSION).checked_sub(1)? as usize;
+        self.pool.get(index)?.uses(connection).then_some(index)
     }
 
-    fn client(&mut self, connection: ConnectionId) -> Option<&mut LocalClient> {
-        let place = user_of(connection).checked_sub(self.first)?;
-        self.clients.get_mut(usize::try_from(place).ok()?)
+    /// Whether inputs for the node or outcomes wait to be taken.
+    pub fn has_output(&self) -> bool {
+        !self.outbox.inputs.is_empty() || !self.outbox.outcomes.is_empty()
     }
 
-    /// Finished requests with their outcomes.
-    pub fn ended(&mut self) -> impl Iterator<Item = (u64, Outcome)> {
-        self.refused.drain(..).chain(self.clients.iter_mut().flat_map(LocalClient::ended))
+    pub fn take_inputs(&mut self, node: &mut impl Extend<Input>) {
+        node.extend(self.outbox.inputs.drain(..));
+    }
+
+    pub fn next_outcome(&mut self) -> Option<(RequestId, Outcome)> {
+        self.outbox.outcomes.pop_front()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bytes::Bytes;
-    use iosdb_core::{client::Ask, message::ReadMode};
+    use iosdb_core::{ids::Revision, message::ReadMode, time::Span};
+
+    fn read(is_urgent: bool) -> StoreRequest {
+        let (ask, payload) = (Ask::Read(ReadMode::Leader), Bytes::from_static(b"r"));
+        StoreRequest { ask, payload, deadline: Time::ZERO + Span::secs(5), is_urgent }
+    }
+
+    /// The connection and the tag of the read that was sent last.
+    fn sent_read(sessions: &mut Sessions) -> (ConnectionId, u64) {
+        let mut inputs = Vec::new();
+        sessions.take_inputs(&mut inputs);
+        let Some(Input::Client { connection, request: ClientRequest::Read { tag, .. } }) = inputs.pop() else {
+            panic!("no read was sent")
+        };
+        (connection, tag)
+    }
 
     #[test]
-    fn requests_beyond_all_sessions_are_refused_but_urgent_ones_are_not() {
-        let (mut sessions, mut node) = (Sessions::new(2, 1, Time(1)), VecDeque::new());
-        let mut submit = |request, is_urgent| {
-            let (ask, payload, deadline) = (Ask::Read(ReadMode::Leader), Bytes::from_static(b"r"), Time(1 << 40));
-            sessions.submit(Time(1), Action::Submit { request, ask, payload, deadline, is_urgent }, &mut node);
-            sessions.ended().map(|(request, _)| request).collect::<Vec<_>>()
+    fn exhausted_pool_refuses_all_but_urgent_requests() {
+        let mut sessions = Sessions::new(1);
+        let mut is_refused = |id, is_urgent| {
+            sessions.submit(Time(1), RequestId(id), read(is_urgent));
+            sessions.next_outcome().is_some()
         };
-        let most = (SHARE * SESSIONS_MAX) as u64;
-        for request in 0..most {
-            assert!(submit(request, false).is_empty());
-        }
-        assert_eq!(submit(most, false), [most]);
-        assert!(submit(most + 1, true).is_empty());
-        assert_eq!(sessions.clients.len(), 1 + SESSIONS_MAX);
+        let limit = (REQUESTS_PER_SESSION * SESSIONS_MAX) as u64;
+        assert!((0..limit).all(|id| !is_refused(id, false)));
+        assert!(is_refused(limit, false) && !is_refused(limit + 1, true));
+        assert_eq!(sessions.pool.len(), 1 + SESSIONS_MAX);
+    }
+
+    #[test]
+    fn response_on_a_closed_connection_is_ignored() {
+        let mut sessions = Sessions::new(1);
+        sessions.submit(Time(2), RequestId(9), read(false));
+        let (first, tag) = sent_read(&mut sessions);
+        let response = || ClientResponse::Read { tag, revision: Revision(7), payload: Bytes::new() };
+        sessions.closed(Time(3), first);
+        sessions.receive(Time(4), first, response());
+        assert_eq!(sessions.next_outcome(), None);
+
+        let now = Time::ZERO + Span::secs(1);
+        sessions.wake(now);
+        let (second, _) = sent_read(&mut sessions);
+        assert!(first.is_local() && second.is_local() && second != first);
+        sessions.receive(now, second, response());
+        let done = Outcome::Done { revision: Revision(7), reply: Bytes::new() };
+        assert_eq!(sessions.next_outcome(), Some((RequestId(9), done)));
     }
 }

@@ -8,13 +8,14 @@ use h2::{
     client::{self, Connection, ResponseFuture, SendRequest},
 };
 use http::{Request, Response};
+use iosdb_core::ids::ConnectionId;
 use iosdb_core::service::Service;
 use std::{
     pin::{Pin, pin},
     task::{Context, Poll, Waker},
 };
 
-const CONNECTION: u64 = 9;
+const CONNECTION: ConnectionId = ConnectionId(9);
 
 struct Http2Client {
     world: World,
@@ -99,9 +100,9 @@ impl Http2Client {
     /// Answers the requests for the driver with 503. Returns their number.
     fn refuse_requests(&mut self) -> usize {
         let requests = self.world.gateway.take_requests();
-        for HttpRequest { connection, stream, .. } in &requests {
+        for HttpRequest { id, .. } in &requests {
             let response = Response::builder().status(503).body("not ready".into()).unwrap();
-            self.world.gateway.respond_to(*connection, *stream, response);
+            self.world.gateway.respond_to(*id, response);
         }
         self.run();
         requests.len()

@@ -1,10 +1,11 @@
 //! The JSON gateway: its paths, its form of messages, streams and errors.
 
 use super::World;
+use iosdb_core::ids::ConnectionId;
 use iosdb_core::time::Span;
 use serde_json::{Value, json};
 
-const CONNECTION: u64 = 9;
+const CONNECTION: ConnectionId = ConnectionId(9);
 
 /// A connection that speaks HTTP/1.1.
 struct JsonClient {

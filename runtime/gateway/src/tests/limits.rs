@@ -9,7 +9,7 @@ use crate::{
         watch_request::RequestUnion,
     },
 };
-use iosdb_core::client::Ask;
+use iosdb_core::{ids::ConnectionId, service::Access};
 use iosdb_store::{Operation, codec::encode_list};
 
 const MIB: usize = 1 << 20;
@@ -17,7 +17,7 @@ const MIB: usize = 1 << 20;
 /// Writes without the client, which may be unable to read the answer.
 fn put(world: &mut World, key: &str, length: usize) {
     let value = vec![b'v'; length];
-    world.execute(Ask::Write, &encode_list(&[Operation::put(key.as_bytes(), &value)]));
+    world.execute(Access::Write, &encode_list(&[Operation::put(key.as_bytes(), &value)])).unwrap();
     world.run();
 }
 
@@ -44,17 +44,17 @@ fn events_that_a_client_does_not_read_count_as_memory() {
 #[test]
 fn a_body_that_is_still_arriving_counts_as_memory() {
     let mut world = world(MIB);
-    world.gateway.connect(9);
+    world.gateway.connect(ConnectionId(9));
     let head = format!("POST /v3/kv/put HTTP/1.1\r\nHost: h\r\nContent-Length: {}\r\n\r\n", 2 * MIB);
-    world.gateway.receive(9, head.as_bytes());
+    world.gateway.receive(ConnectionId(9), head.as_bytes());
     for _ in 0..16 {
-        world.gateway.receive(9, &[b' '; MIB / 16]);
+        world.gateway.receive(ConnectionId(9), &[b' '; MIB / 16]);
         world.run();
     }
     assert_eq!(world.gateway.take_closed(), []);
-    world.gateway.receive(9, b" ");
+    world.gateway.receive(ConnectionId(9), b" ");
     world.run();
-    assert_eq!(world.gateway.take_closed()[0].0, 9);
+    assert_eq!(world.gateway.take_closed()[0].0, ConnectionId(9));
 }
 
 #[test]
@@ -73,7 +73,7 @@ fn replies_count_as_memory_until_the_socket_takes_them() {
         world.client.advance().unwrap();
         world.gateway.receive(CONNECTION, &world.client.take_output());
         world.gateway.turn(world.now, world.member());
-        world.gateway.take_actions().into_iter().for_each(|action| world.perform(action));
+        world.serve_requests();
     }
     assert!(!world.gateway.take_closed().is_empty());
     // Dropped earlier, they would be cancelled.
@@ -86,18 +86,18 @@ fn a_client_that_pings_and_never_reads_is_not_read_either() {
     const SETTINGS: &[u8] = &[0, 0, 0, 4, 0, 0, 0, 0, 0];
     const PING: [u8; 17] = [0, 0, 8, 6, 0, 0, 0, 0, 0, 1, 2, 3, 4, 5, 6, 7, 8];
     let mut world = World::new();
-    world.gateway.connect(9);
-    world.gateway.receive(9, &[PREFACE, SETTINGS].concat());
+    world.gateway.connect(ConnectionId(9));
+    world.gateway.receive(ConnectionId(9), &[PREFACE, SETTINGS].concat());
     let mut sent = 0;
-    while world.gateway.takes_input(9) {
-        world.gateway.receive(9, &PING.repeat(1000));
+    while world.gateway.takes_input(ConnectionId(9)) {
+        world.gateway.receive(ConnectionId(9), &PING.repeat(1000));
         world.gateway.turn(world.now, world.member());
         sent += 17_000;
         assert!(sent < 2 * MIB, "it takes everything");
     }
-    assert!(!world.gateway.take_output(9).is_empty());
+    assert!(!world.gateway.take_output(ConnectionId(9)).is_empty());
     world.gateway.turn(world.now, world.member());
-    assert!(world.gateway.takes_input(9), "the client has read");
+    assert!(world.gateway.takes_input(ConnectionId(9)), "the client has read");
 }
 
 #[test]
@@ -118,11 +118,13 @@ fn a_reply_that_is_too_long_ends_its_call_and_not_the_connection() {
 #[test]
 fn http2_begins_only_after_the_whole_preface() {
     let mut world = World::new();
-    world.gateway.connect(9);
-    world.gateway.receive(9, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r");
+    world.gateway.connect(ConnectionId(9));
+    world.gateway.receive(ConnectionId(9), b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r");
     world.run();
-    assert!(world.gateway.take_output(9).is_empty() && world.gateway.deadline_of(9).is_some());
-    world.gateway.receive(9, b"\n");
+    assert!(
+        world.gateway.take_output(ConnectionId(9)).is_empty() && world.gateway.deadline_of(ConnectionId(9)).is_some()
+    );
+    world.gateway.receive(ConnectionId(9), b"\n");
     world.run();
-    assert!(!world.gateway.take_output(9).is_empty(), "the server sends its settings");
+    assert!(!world.gateway.take_output(ConnectionId(9)).is_empty(), "the server sends its settings");
 }

@@ -1,21 +1,16 @@
 //! Locks and elections for clients without a recipe of their own.
 
 use super::{World, bytes, failure};
-use crate::{
-    Action,
-    messages::{
-        etcdserverpb::{LeaseGrantRequest, LeaseGrantResponse, RangeRequest},
-        v3electionpb::{
-            CampaignRequest, CampaignResponse, LeaderRequest, LeaderResponse, ProclaimRequest, ProclaimResponse,
-            ResignRequest, ResignResponse,
-        },
-        v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse},
+use crate::messages::{
+    etcdserverpb::{LeaseGrantRequest, LeaseGrantResponse, RangeRequest},
+    v3electionpb::{
+        CampaignRequest, CampaignResponse, LeaderRequest, LeaderResponse, ProclaimRequest, ProclaimResponse,
+        ResignRequest, ResignResponse,
     },
+    v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse},
 };
-use iosdb_core::{
-    client::{Outcome, WhyUnknown},
-    time::Span,
-};
+use iosdb_core::time::Span;
+use std::collections::BTreeSet;
 
 fn world() -> World {
     let mut world = World::new();
@@ -69,11 +64,10 @@ fn a_lock_that_is_cancelled_while_its_key_is_written_leaves_none_behind() {
         world.run();
         if is_lost {
             // The first attempt may still be executed, so there is another one.
-            let Some(Action::Submit { request, .. }) = world.stuck.as_ref().unwrap().first() else { panic!() };
-            world.gateway.complete(*request, Outcome::Unknown { why: WhyUnknown::Deadline });
-            world.run();
+            world.wait(Span::secs(7));
             world.wait(Span::secs(1));
-            assert_eq!(world.stuck.as_ref().unwrap().len(), 2);
+            let keys: BTreeSet<_> = world.stuck.iter().flatten().map(|(_, request)| request.key()).collect();
+            assert_eq!(keys.len(), 2);
         }
         assert_eq!(world.member().status.revision.0, 1);
         world.release();

@@ -13,17 +13,18 @@ mod transport;
 mod watches;
 
 use crate::{
-    Action, Gateway, Limits, Member,
+    Gateway, Limits, MemberStatus,
     client::{self, CallError},
     messages::etcdserverpb::{PutRequest, PutResponse, RangeRequest, RangeResponse},
+    sessions::DIRECT,
 };
 use bytes::Bytes;
 use iosdb_core::{
-    client::{Ask, Outcome, WhyNotDone},
-    ids::{ClusterId, Incarnation, Index, NodeId, View},
+    ids::{ClusterId, ConnectionId, Incarnation, Index, NodeId, SessionId, View},
+    interface::Input,
     journal::SnapshotSeal,
     membership::Roster,
-    message::{ClientRequest, ClientResponse, DurableSnapshot, Refusal, RequestKey, Status},
+    message::{ClientRequest, ClientResponse, DurableSnapshot, Refusal, Status},
     service::{Access, Applied, EventCursor, Service},
     time::{Span, Time},
 };
@@ -35,7 +36,7 @@ use std::{
     task::Poll,
 };
 
-const CONNECTION: u64 = 7;
+const CONNECTION: ConnectionId = ConnectionId(7);
 
 /// A watch at the member: what it asks for, and the next revision.
 struct Watched {
@@ -52,10 +53,12 @@ struct World {
     role: &'static str,
     roster: Roster,
     /// Requests of the store stay here while it is `stuck`.
-    pub stuck: Option<Vec<Action>>,
+    pub stuck: Option<Vec<(ConnectionId, ClientRequest)>>,
     watches: BTreeMap<u64, Watched>,
     snapshots_asked: u32,
     applied: u64,
+    /// All HTTP requests are readiness checks, and are answered.
+    checks_readiness: bool,
     client: client::Client,
     /// Most bytes that travel at once.
     pub piece: usize,
@@ -66,7 +69,7 @@ type Failure = (i32, String);
 
 impl World {
     fn new() -> Self {
-        let mut gateway = Gateway::new("http", Limits::default());
+        let mut gateway = Gateway::new("http", Limits::default(), 1);
         gateway.connect(CONNECTION);
         Self {
             gateway,
@@ -79,12 +82,13 @@ impl World {
             watches: BTreeMap::new(),
             snapshots_asked: 0,
             applied: 0,
+            checks_readiness: false,
             client: client::Client::new("http://h:2379"),
             piece: usize::MAX,
         }
     }
 
-    fn member(&self) -> Member {
+    fn member(&self) -> MemberStatus {
         let status = Status {
             node: NodeId(0),
             incarnation: Incarnation(1),
@@ -104,7 +108,7 @@ impl World {
             unknown: 0,
             log_incomplete: false,
         };
-        Member {
+        MemberStatus {
             status,
             oldest: self.store.oldest(),
             usage: self.store.usage(),
@@ -125,11 +129,7 @@ impl World {
                 }
             });
             self.gateway.turn(self.now, self.member());
-            let actions = self.gateway.take_actions();
-            let is_idle = sent.is_empty() && actions.is_empty();
-            for action in actions {
-                self.perform(action);
-            }
+            let is_idle = self.serve_requests() == 0 && sent.is_empty() && !self.serve_readiness_checks();
             let is_idle = !self.serve_watches() && is_idle;
             let output = self.gateway.take_output(CONNECTION);
             self.client.receive(&output);
@@ -140,75 +140,104 @@ impl World {
     }
 
     fn wait(&mut self, span: Span) {
-        self.now = self.now + span;
-        self.run();
+        // A session reconnects if its inquiries about a stuck request get no answer in time.
+        let (end, step) = (self.now + span, if self.stuck.is_some() { Span::millis(100) } else { span });
+        while self.now < end {
+            self.now = end.min(self.now + step);
+            self.run();
+        }
     }
 
-    fn perform(&mut self, action: Action) {
-        match action {
-            Action::Submit { .. } if self.stuck.is_some() => self.stuck.as_mut().expect("it is").push(action),
-            Action::Submit { request, ask, payload, .. } => {
-                let outcome = self.execute(ask, &payload);
-                self.gateway.complete(request, outcome);
+    /// Lets the node handle the gateway's requests. Returns their number.
+    fn serve_requests(&mut self) -> usize {
+        let mut inputs = Vec::new();
+        self.gateway.take_inputs(&mut inputs);
+        let edits = self.gateway.take_edits();
+        let count = inputs.len() + edits.len();
+        for input in inputs {
+            if let Input::Client { connection, request } = input {
+                self.handle(connection, request);
             }
-            Action::Send(ClientRequest::Watch { tag, from, payload, .. }) if from < self.store.oldest() => {
-                assert!(!payload.is_empty());
-                let refusal = Refusal::Compacted { oldest: self.store.oldest() };
-                self.gateway.respond(ClientResponse::Refused { request: RequestKey::Tag(tag), refusal });
-            }
-            Action::Send(ClientRequest::Watch { tag, from, payload, .. }) => {
-                self.watches.insert(tag, Watched { payload, next: from.into(), is_asked: true });
-            }
-            Action::Send(ClientRequest::WatchCredit { tag, .. }) => match self.watches.get_mut(&tag) {
-                Some(watch) => watch.is_asked = true,
-                None => {
-                    let (request, refusal) = (RequestKey::Tag(tag), Refusal::Expired);
-                    self.gateway.respond(ClientResponse::Refused { request, refusal });
-                }
+        }
+        for (tag, edit) in edits {
+            self.gateway.edited(self.now, members::edit(&mut self.roster, tag, &edit));
+        }
+        count
+    }
+
+    fn handle(&mut self, connection: ConnectionId, request: ClientRequest) {
+        let key = request.key();
+        let response = match request {
+            ClientRequest::Register { tag } => ClientResponse::Registered {
+                tag,
+                session: SessionId { index: Index(self.applied), position: 0 },
+                ttl: Span::secs(1 << 20),
             },
-            Action::Send(ClientRequest::Unwatch { tag }) => {
-                self.watches.remove(&tag).expect("it is open");
-                self.gateway.respond(ClientResponse::Done { tag });
+            ClientRequest::Inquire { request } => ClientResponse::Progress { request, is_pending: true },
+            ClientRequest::Suggest { tag } => ClientResponse::Done { tag },
+            ClientRequest::Write { .. } | ClientRequest::Read { .. } if self.stuck.is_some() => {
+                return self.stuck.as_mut().expect("it is").push((connection, request));
             }
-            Action::Send(ClientRequest::Transfer { tag, to }) => {
+            ClientRequest::Write { session, sequence, payload, .. } => match self.execute(Access::Write, &payload) {
+                Ok(payload) => ClientResponse::Written { session, sequence, revision: self.store.revision(), payload },
+                Err(refusal) => ClientResponse::Refused { request: key, refusal },
+            },
+            ClientRequest::Read { tag, payload } | ClientRequest::StaleRead { tag, payload } => {
+                match self.execute(Access::Read, &payload) {
+                    Ok(payload) => ClientResponse::Read { tag, revision: self.store.revision(), payload },
+                    Err(refusal) => ClientResponse::Refused { request: key, refusal },
+                }
+            }
+            ClientRequest::Watch { from, .. } if from < self.store.oldest() => {
+                ClientResponse::Refused { request: key, refusal: Refusal::Compacted { oldest: self.store.oldest() } }
+            }
+            ClientRequest::Watch { tag, from, payload, .. } => {
+                self.watches.insert(tag, Watched { payload, next: from.into(), is_asked: true });
+                return;
+            }
+            ClientRequest::WatchCredit { tag, .. } => match self.watches.get_mut(&tag) {
+                Some(watch) => return watch.is_asked = true,
+                None => ClientResponse::Refused { request: key, refusal: Refusal::Expired },
+            },
+            ClientRequest::Unwatch { tag } => {
+                self.watches.remove(&tag).expect("it is open");
+                ClientResponse::Done { tag }
+            }
+            other => self.administer(other),
+        };
+        self.gateway.node_responded(self.now, connection, response);
+    }
+
+    fn administer(&mut self, request: ClientRequest) -> ClientResponse {
+        match request {
+            ClientRequest::Transfer { tag, to } => {
                 self.leader = to;
-                self.gateway.respond(ClientResponse::Done { tag });
+                ClientResponse::Done { tag }
             }
             // A member needs some time to take a snapshot. The content is not the gateway's business.
-            Action::Send(ClientRequest::Snapshot { tag, above }) => {
+            ClientRequest::Snapshot { tag, above } => {
                 assert_eq!(above, Index(self.applied));
                 self.snapshots_asked += 1;
                 let seal = SnapshotSeal { index: above, state_hash: 7, block: 1000, length: 2500, checksum: 0 };
                 let taken = DurableSnapshot { seal, revision: self.store.revision() };
                 let snapshot = (self.snapshots_asked > 2).then_some(Box::new(taken));
-                self.gateway.respond(ClientResponse::Snapshot { tag, snapshot, written: 0 });
+                ClientResponse::Snapshot { tag, snapshot, written: 0 }
             }
-            Action::Send(ClientRequest::SnapshotBlock { tag, seal, number }) => {
+            ClientRequest::SnapshotBlock { tag, seal, number } => {
                 // The snapshot is one part.
                 let mut payload = vec![number as u8; seal.bytes_of(number)];
                 if number == 0 {
                     payload[..4].copy_from_slice(&(seal.length as u32 - 4).to_le_bytes());
                 }
-                let payload = payload.into();
-                self.gateway.respond(ClientResponse::SnapshotBlock { tag, payload });
+                ClientResponse::SnapshotBlock { tag, payload: payload.into() }
             }
-            Action::Send(ClientRequest::Roster { tag }) => {
-                self.gateway.respond(ClientResponse::Roster { tag, roster: Box::new(self.roster.clone()) });
-            }
-            Action::Edit { tag, edit } => self.gateway.respond(members::edit(&mut self.roster, tag, &edit)),
-            Action::CheckReadiness { tag } => self.gateway.respond(match self.leader {
-                Some(_) => ClientResponse::Done { tag },
-                None => ClientResponse::Refused { request: RequestKey::Tag(tag), refusal: Refusal::NotReady },
-            }),
-            other => panic!("nobody asks for {other:?}"),
+            ClientRequest::Roster { tag } => ClientResponse::Roster { tag, roster: Box::new(self.roster.clone()) },
+            other => panic!("the gateway does not send {other:?}"),
         }
     }
 
-    fn execute(&mut self, ask: Ask, payload: &[u8]) -> Outcome {
-        let access = if ask == Ask::Write { Access::Write } else { Access::Read };
-        if let Err(objection) = self.store.check(access, payload) {
-            return Outcome::NotDone { why: WhyNotDone::Refused(objection.into()) };
-        }
+    fn execute(&mut self, access: Access, payload: &[u8]) -> Result<Bytes, Refusal> {
+        self.store.check(access, payload)?;
         let mut reply = Vec::new();
         match access {
             Access::Read => self.store.query(payload, &mut reply),
@@ -219,7 +248,18 @@ impl World {
                 self.store.apply(&at, payload, &mut reply);
             }
         }
-        Outcome::Done { revision: self.store.revision(), reply: reply.into() }
+        Ok(reply.into())
+    }
+
+    /// The member is ready while it has a leader. Returns whether there was a check.
+    fn serve_readiness_checks(&mut self) -> bool {
+        let checks = if self.checks_readiness { self.gateway.take_requests() } else { Vec::new() };
+        for check in &checks {
+            assert_eq!(check.request.uri(), "/readyz");
+            let response = ::http::Response::builder().status(if self.leader.is_some() { 200 } else { 503 });
+            self.gateway.respond_to(check.id, response.body(Bytes::new()).unwrap());
+        }
+        !checks.is_empty()
     }
 
     fn serve_watches(&mut self) -> bool {
@@ -229,7 +269,11 @@ impl World {
             watch.next = self.store.events(&watch.payload, from, 1 << 10, &mut events);
             if !events.is_empty() || from.offset > 0 || std::mem::take(&mut watch.is_asked) {
                 let (from, next, payload) = (from.revision, watch.next.revision, events.into());
-                self.gateway.respond(ClientResponse::Events { tag: *tag, from, next, payload });
+                self.gateway.node_responded(
+                    self.now,
+                    DIRECT,
+                    ClientResponse::Events { tag: *tag, from, next, payload },
+                );
                 is_serving = true;
             }
         }
@@ -261,13 +305,13 @@ impl World {
     /// Executes the requests that are stuck, and lets further ones pass.
     fn release(&mut self) {
         let stuck = self.stuck.take().expect("requests are stuck");
-        stuck.into_iter().for_each(|action| self.perform(action));
+        stuck.into_iter().for_each(|(connection, request)| self.handle(connection, request));
         self.run();
     }
 
     /// Starts again with a gateway that has these limits.
     fn limit(&mut self, limits: Limits) {
-        self.gateway = Gateway::new("http", limits);
+        self.gateway = Gateway::new("http", limits, 1);
         self.gateway.connect(CONNECTION);
     }
 

@@ -11,8 +11,7 @@ use crate::{
     services::health::{HealthCheckRequest, HealthCheckResponse, HealthListResponse},
 };
 use iosdb_core::{
-    client::{Outcome, WhyUnknown},
-    ids::Revision,
+    ids::{ConnectionId, Revision},
     time::Span,
 };
 use prost::Message;
@@ -61,8 +60,8 @@ fn calls_may_be_cancelled_before_they_are_seen() {
 #[test]
 fn garbage_closes_the_connection() {
     let mut world = World::new();
-    world.gateway.connect(8);
-    world.gateway.receive(8, b"PRI * HTTP/2.0\r\n\r\nGarbage\r\n\r\n");
+    world.gateway.connect(ConnectionId(8));
+    world.gateway.receive(ConnectionId(8), b"PRI * HTTP/2.0\r\n\r\nGarbage\r\n\r\n");
     world.gateway.turn(world.now, world.member());
     assert_eq!(world.gateway.take_closed().len(), 1);
 }
@@ -74,8 +73,7 @@ fn an_unknown_outcome_is_reported_as_a_timeout() {
     let mut call = world.open("/etcdserverpb.KV/Put", &[]);
     call.send(&PutRequest { key: bytes("a"), ..Default::default() });
     assert_eq!(call.next::<PutResponse>(&mut world), None);
-    let Some(crate::Action::Submit { request, .. }) = world.stuck.take().unwrap().pop() else { panic!("no request") };
-    world.gateway.complete(request, Outcome::Unknown { why: WhyUnknown::Deadline });
+    world.wait(Span::secs(7));
     assert_eq!(call.next::<PutResponse>(&mut world), None);
     assert_eq!(call.failure(), Some((14, "etcdserver: request timed out".to_owned())));
 }
@@ -204,6 +202,7 @@ fn a_connection_ends_if_only_its_client_could_go_on() {
 #[test]
 fn the_health_service_follows_readiness() {
     let mut world = World::new();
+    world.checks_readiness = true;
     let check = |world: &mut World, service: &str| {
         let response = world.call("/grpc.health.v1.Health/Check", &HealthCheckRequest { service: service.to_owned() });
         response.map(|response: HealthCheckResponse| response.status)
@@ -275,7 +274,7 @@ fn bad_compressed_messages_are_refused() {
 #[test]
 fn one_turn_decompresses_only_a_share() {
     let mut world = World::new();
-    world.run();
+    world.put("a", "opens the session");
     let put = PutRequest { key: bytes("a"), value: vec![0; 1 << 20].into(), ..Default::default() };
     let message = gzipped(&put.encode_to_vec());
     let mut calls: Vec<_> = (0..10).map(|_| world.open("/etcdserverpb.KV/Put", &GZIP)).collect();
@@ -285,7 +284,7 @@ fn one_turn_decompresses_only_a_share() {
     let turn = |()| {
         assert!(world.gateway.is_active());
         world.gateway.turn(world.now, world.member());
-        world.gateway.take_actions().len()
+        world.serve_requests()
     };
     assert_eq!([(); 3].map(turn), [4, 4, 2]);
 }

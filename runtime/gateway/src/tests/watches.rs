@@ -2,7 +2,6 @@
 
 use super::{Client, World, bytes};
 use crate::{
-    Action,
     messages::{
         etcdserverpb::{
             CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, RequestOp,
@@ -11,9 +10,9 @@ use crate::{
         },
         mvccpb::event::EventType,
     },
+    sessions::DIRECT,
 };
 use iosdb_core::{
-    client::{Outcome, WhyNotDone},
     message::{ClientResponse, Refusal, RequestKey},
     time::Span,
 };
@@ -91,8 +90,9 @@ fn a_watch_that_cannot_be_created_yet_ends_no_others() {
     world.stuck = Some(Vec::new());
     create(&mut stream, watch("a", 0));
     world.run();
-    let Some(Action::Submit { request, .. }) = world.stuck.take().unwrap().pop() else { panic!("no request") };
-    world.gateway.complete(request, Outcome::NotDone { why: WhyNotDone::QueueFull { limit: 1 } });
+    let (connection, read) = world.stuck.take().unwrap().pop().unwrap();
+    let refusal = Refusal::TooLarge { limit: 0, actual: 1 };
+    world.gateway.node_responded(world.now, connection, ClientResponse::Refused { request: read.key(), refusal });
     assert_eq!((told(&mut stream, &mut world), stream.failure()), (vec![], None));
     world.wait(Span::secs(1));
     assert_eq!(told(&mut stream, &mut world), ["1 created r1"]);
@@ -110,7 +110,11 @@ fn a_refused_watch_is_opened_again_less_and_less_often() {
         let tags = std::mem::take(&mut world.watches).into_keys();
         let refused = tags.map(|tag| {
             let refusal = refusal.clone();
-            world.gateway.respond(ClientResponse::Refused { request: RequestKey::Tag(tag), refusal });
+            world.gateway.node_responded(
+                world.now,
+                DIRECT,
+                ClientResponse::Refused { request: RequestKey::Tag(tag), refusal },
+            );
         });
         refused.count()
     };
@@ -119,7 +123,7 @@ fn a_refused_watch_is_opened_again_less_and_less_often() {
             let refused = refuse(&mut world, &Refusal::NotReady);
             world.now = world.now + Span::millis(100);
             world.gateway.turn(world.now, world.member());
-            world.gateway.take_actions().into_iter().for_each(|action| world.perform(action));
+            world.serve_requests();
             refused
         })
         .sum();

@@ -1,0 +1,177 @@
+//! A call as its service sees it: the time, the member's status, and the messages from and to the client.
+
+use super::{
+    inbox::{CallEvent, Inbox},
+    shared::{CallOutput, Shared},
+};
+use crate::{
+    error::Error,
+    ids::CallId,
+    messages::etcdserverpb::ResponseHeader,
+    status::{MemberStatus, member_id},
+    version::Version,
+};
+use bytes::Bytes;
+use iosdb_core::{
+    ids::Revision,
+    time::{Span, Time},
+};
+use prost::Message;
+use std::{cell::RefCell, future::poll_fn, rc::Rc, task::Poll};
+
+/// The handle by which a service talks to its client, and [to the cluster](super::requests).
+pub(crate) struct Call {
+    pub(super) id: CallId,
+    pub(super) inbox: Rc<RefCell<Inbox>>,
+    pub(super) shared: Rc<RefCell<Shared>>,
+}
+
+impl Call {
+    pub fn now(&self) -> Time {
+        self.shared.borrow().now
+    }
+
+    /// Reads the status of this member, as of this turn.
+    pub fn member<T>(&self, read: impl FnOnce(&MemberStatus) -> T) -> T {
+        read(self.shared.borrow().member.as_ref().expect("no call starts before the member has"))
+    }
+
+    /// `http` or `https`.
+    pub fn scheme(&self) -> &'static str {
+        self.shared.borrow().scheme
+    }
+
+    /// The version of etcd that this member reports.
+    pub fn version(&self) -> Version {
+        self.shared.borrow().version
+    }
+
+    /// The header of a reply. `revision` is the current one.
+    pub fn header(&self, revision: Revision) -> Option<ResponseHeader> {
+        self.member(|member| {
+            Some(ResponseHeader {
+                cluster_id: member.cluster_id(),
+                member_id: member_id(member.status.node),
+                revision: revision.0.cast_signed(),
+                raft_term: member.term(),
+            })
+        })
+    }
+
+    /// The header of a reply, with the revision that this member has applied.
+    pub fn local_header(&self) -> Option<ResponseHeader> {
+        self.header(self.member(|member| member.status.revision))
+    }
+
+    // ---- Receiving.
+
+    /// The next message. `None` after the last one.
+    pub async fn message(&self) -> Option<Bytes> {
+        loop {
+            match self.next_event(None).await {
+                CallEvent::Message(message) => return Some(message),
+                CallEvent::EndOfMessages => return None,
+                _ => {}
+            }
+        }
+    }
+
+    /// The next event, or [`CallEvent::Timeout`] at `deadline`.
+    pub async fn next_event(&self, deadline: Option<Time>) -> CallEvent {
+        poll_fn(|_| {
+            if let Some(event) = self.inbox.borrow_mut().pop() {
+                return Poll::Ready(event);
+            }
+            if deadline.is_some_and(|deadline| self.is_due(deadline)) {
+                return Poll::Ready(CallEvent::Timeout);
+            }
+            Poll::Pending
+        })
+        .await
+    }
+
+    /// Events that arrive meanwhile stay in the inbox.
+    pub async fn sleep(&self, span: Span) {
+        let end = self.now() + span;
+        poll_fn(|_| if self.is_due(end) { Poll::Ready(()) } else { Poll::Pending }).await;
+    }
+
+    /// Whether a time has come. If not, this call is polled when it has.
+    pub(super) fn is_due(&self, at: Time) -> bool {
+        let mut shared = self.shared.borrow_mut();
+        let is_due = shared.now >= at;
+        if !is_due {
+            shared.timers.insert((at, self.id));
+        }
+        is_due
+    }
+
+    /// Another message that has arrived already, if it is the next event.
+    pub fn buffered_message(&self) -> Option<Bytes> {
+        self.inbox.borrow_mut().pop_message()
+    }
+
+    /// Declares that this call has many messages or replies.
+    pub fn mark_as_stream(&self) {
+        self.inbox.borrow_mut().is_stream = true;
+    }
+
+    /// Number of messages that have arrived so far.
+    pub fn received(&self) -> u64 {
+        self.inbox.borrow().received
+    }
+
+    /// Completes this work even if the client cancels the call meanwhile. The call then ends when it waits next.
+    pub async fn finish<T>(&self, work: impl Future<Output = T>) -> T {
+        self.inbox.borrow_mut().is_finishing = true;
+        let result = work.await;
+        self.inbox.borrow_mut().is_finishing = false;
+        result
+    }
+
+    // ---- Sending.
+
+    /// Sends a message without backpressure. A stream uses [`Call::send`].
+    pub fn reply(&self, message: &impl Message) {
+        let bytes = Bytes::from(message.encode_to_vec());
+        self.inbox.borrow_mut().unread += bytes.len();
+        self.shared.borrow_mut().outputs.push(CallOutput::Message(self.id, bytes));
+    }
+
+    /// Sends one message of many. Waits first if the client has not read enough of those before it.
+    pub async fn send(&self, message: &impl Message) {
+        if self.inbox.borrow().has_backpressure() {
+            let length = message.encoded_len();
+            self.hold(length);
+            self.wait_for_room().await;
+            self.release(length);
+        }
+        self.reply(message);
+    }
+
+    /// Waits until the client has read enough of a stream to send more.
+    pub async fn wait_for_room(&self) {
+        poll_fn(|_| if self.inbox.borrow().has_backpressure() { Poll::Pending } else { Poll::Ready(()) }).await;
+    }
+
+    /// The most bytes that one reply, or one message of a stream, may have.
+    pub fn reply_max(&self) -> usize {
+        self.shared.borrow().reply_max
+    }
+
+    /// Counts bytes that this call collects for its only reply. Refuses a reply that would be too long.
+    pub fn collect(&self, bytes: usize) -> Result<(), Error> {
+        self.hold(bytes);
+        let limit = self.reply_max();
+        if self.inbox.borrow().memory.bytes > limit { Err(Error::reply_too_long(limit)) } else { Ok(()) }
+    }
+
+    /// Counts bytes that this call keeps for a later message, until [`Call::release`].
+    pub fn hold(&self, bytes: usize) {
+        self.inbox.borrow_mut().memory.add(bytes);
+    }
+
+    pub fn release(&self, bytes: usize) {
+        self.inbox.borrow_mut().memory.remove(bytes);
+    }
+}

@@ -1,0 +1,147 @@
+//! The inbox of a call: everything that has arrived for it, and the memory that it holds.
+
+use crate::ids::RequestId;
+use bytes::Bytes;
+use iosdb_core::{
+    client::Outcome,
+    ids::Revision,
+    message::{ClientResponse, Refusal},
+};
+use std::{
+    cell::Cell,
+    collections::{BTreeSet, VecDeque},
+    rc::Rc,
+};
+
+/// Bytes of messages that may wait in one inbox.
+const MESSAGE_BYTES_MAX: usize = 8 << 20;
+/// Bytes that each event counts besides its payload.
+const EVENT_OVERHEAD: usize = 64;
+/// Bytes of unread replies above which a stream waits for its client.
+const UNREAD_MAX: usize = 1 << 20;
+
+/// Something that has arrived for a call.
+#[derive(Debug)]
+pub(crate) enum CallEvent {
+    Message(Bytes),
+    /// The client sends no more messages.
+    EndOfMessages,
+    /// Events of a watch. The call has every event before `next`.
+    WatchEvents {
+        watch: RequestId,
+        next: Revision,
+        payload: Bytes,
+    },
+    WatchRefused {
+        watch: RequestId,
+        refusal: Refusal,
+    },
+    Timeout,
+}
+
+impl CallEvent {
+    fn size(&self) -> usize {
+        match self {
+            Self::Message(payload) | Self::WatchEvents { payload, .. } => EVENT_OVERHEAD + payload.len(),
+            _ => EVENT_OVERHEAD,
+        }
+    }
+}
+
+/// The end of a request that a call waits for.
+#[derive(Debug)]
+pub(super) enum Completion {
+    /// Of a read or write of the store.
+    Store(Outcome),
+    /// Of a request about the member itself.
+    Node(ClientResponse),
+    /// Of a readiness check.
+    Readiness(bool),
+}
+
+/// Bytes that wait inside one call. They are part of the total of all calls, as long as the call exists.
+#[derive(Default)]
+pub(super) struct Memory {
+    pub bytes: usize,
+    total: Rc<Cell<usize>>,
+}
+
+impl Memory {
+    pub fn add(&mut self, bytes: usize) {
+        self.bytes += bytes;
+        self.total.set(self.total.get() + bytes);
+    }
+
+    pub fn remove(&mut self, bytes: usize) {
+        self.bytes -= bytes;
+        self.total.set(self.total.get() - bytes);
+    }
+}
+
+impl Drop for Memory {
+    fn drop(&mut self) {
+        self.remove(self.bytes);
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Inbox {
+    events: VecDeque<CallEvent>,
+    pub completions: Vec<(RequestId, Completion)>,
+    pub memory: Memory,
+    /// Bytes of the messages among `events`.
+    message_bytes: usize,
+    /// Number of messages that have arrived.
+    pub received: u64,
+    /// Bytes of replies that the transport has not taken yet.
+    pub unread: usize,
+    /// The call has many messages or replies.
+    pub is_stream: bool,
+    /// The call must not end now, even if its client cancels it.
+    pub is_finishing: bool,
+    pub is_cancelled: bool,
+    pub watches: BTreeSet<RequestId>,
+}
+
+impl Inbox {
+    /// `total` counts the memory of all calls.
+    pub fn new(total: Rc<Cell<usize>>) -> Self {
+        Self { memory: Memory { bytes: 0, total }, ..Self::default() }
+    }
+
+    pub fn push(&mut self, event: CallEvent) {
+        self.memory.add(event.size());
+        if let CallEvent::Message(_) = event {
+            self.message_bytes += event.size();
+            self.received += 1;
+        }
+        self.events.push_back(event);
+    }
+
+    pub fn pop(&mut self) -> Option<CallEvent> {
+        let event = self.events.pop_front()?;
+        self.memory.remove(event.size());
+        if let CallEvent::Message(_) = event {
+            self.message_bytes -= event.size();
+        }
+        Some(event)
+    }
+
+    /// The next event, if it is a message.
+    pub fn pop_message(&mut self) -> Option<Bytes> {
+        let Some(CallEvent::Message(message)) = self.events.front() else { return None };
+        let message = message.clone();
+        self.pop();
+        Some(message)
+    }
+
+    /// Whether the client sends faster than the call can handle its messages.
+    pub fn is_overflowing(&self) -> bool {
+        self.message_bytes > MESSAGE_BYTES_MAX
+    }
+
+    /// Whether the call must wait until its client has read replies.
+    pub fn has_backpressure(&self) -> bool {
+        self.unread > UNREAD_MAX
+    }
+}

@@ -1,0 +1,298 @@
+//! The scheduler of calls. Each call is a future that waits for messages of its client, outcomes of its requests, and
+//! events of its watches.
+//!
+//! Everything that arrives for a call goes into its [inbox] and makes the call *ready*. [`Calls::run`] polls the ready
+//! ones. A call that waits costs nothing, and dropping its future ends it at any point, unless it has something to
+//! [finish](Call::finish). A service sees its call as a [`Call`], by which it talks to [its client](call) and to
+//! [the cluster](requests).
+//!
+//! *Bounds.* [`Call::send`] waits while much of a stream is unread, and meanwhile the inbox grows. An inbox limits its
+//! messages, and the [`crate::Gateway`] limits the memory of all calls together.
+
+mod call;
+mod inbox;
+mod requests;
+mod shared;
+
+pub(crate) use call::Call;
+pub(crate) use inbox::CallEvent;
+pub(crate) use shared::CallOutput;
+
+use crate::{
+    error::{self, Error},
+    ids::{CallId, HttpRequestId, RequestId},
+    sessions::{DIRECT, StoreRequest},
+    status::MemberStatus,
+    version::Version,
+};
+use inbox::{Completion, Inbox};
+use iosdb_core::{
+    ids::ConnectionId,
+    interface::Input,
+    membership::Edit,
+    message::{ClientResponse, RequestKey},
+    time::{Span, Time},
+};
+use shared::{LEADER_CHECK_INTERVAL, Owner, Shared};
+use std::{
+    cell::{Cell, RefCell},
+    collections::{BTreeMap, VecDeque},
+    pin::Pin,
+    rc::Rc,
+    task::{Context, Poll, Waker},
+};
+
+/// How long a member may be without a leader before it ends the streams that require one.
+const NO_LEADER_TIMEOUT: Span = Span::secs(3);
+
+pub(crate) type CallFuture = Pin<Box<dyn Future<Output = Result<(), Error>>>>;
+
+struct Task {
+    future: CallFuture,
+    inbox: Rc<RefCell<Inbox>>,
+    needs_leader: bool,
+}
+
+/// All calls that are being served.
+pub(crate) struct Calls {
+    shared: Rc<RefCell<Shared>>,
+    tasks: BTreeMap<CallId, Task>,
+    ready: VecDeque<CallId>,
+    last_call: CallId,
+    /// Bytes that wait inside all calls.
+    memory: Rc<Cell<usize>>,
+    /// Number of calls that require a leader.
+    needing_leader: usize,
+    leaderless_since: Option<Time>,
+}
+
+impl Calls {
+    pub fn new(scheme: &'static str, reply_max: usize, seed: u64) -> Self {
+        Self {
+            shared: Rc::new(RefCell::new(Shared::new(scheme, reply_max, seed))),
+            tasks: BTreeMap::new(),
+            ready: VecDeque::new(),
+            last_call: CallId::default(),
+            memory: Rc::default(),
+            needing_leader: 0,
+            leaderless_since: None,
+        }
+    }
+
+    pub fn set_version(&mut self, version: Version) {
+        self.shared.borrow_mut().version = version;
+    }
+
+    pub fn len(&self) -> usize {
+        self.tasks.len()
+    }
+
+    /// Number of open watches.
+    pub fn watches(&self) -> usize {
+        self.tasks.values().map(|task| task.inbox.borrow().watches.len()).sum()
+    }
+
+    /// Bytes that wait inside all calls.
+    pub fn memory(&self) -> usize {
+        self.memory.get()
+    }
+
+    /// Bytes that wait inside one call.
+    pub fn memory_of(&self, call: CallId) -> usize {
+        self.tasks.get(&call).map_or(0, |task| task.inbox.borrow().memory.bytes)
+    }
+
+    /// Whether calls can go on, or have output that was not taken.
+    pub fn is_ready(&self) -> bool {
+        let shared = self.shared.borrow();
+        !self.ready.is_empty() || !shared.outputs.is_empty() || shared.sessions.has_output()
+    }
+
+    /// Whether the member has started.
+    pub fn has_member(&self) -> bool {
+        self.shared.borrow().member.is_some()
+    }
+
+    pub fn has_leader(&self) -> bool {
+        self.shared.borrow().member.as_ref().is_some_and(|member| member.status.leader.is_some())
+    }
+
+    /// Updates the time and the member's status, and fires the timers that are due. After [`NO_LEADER_TIMEOUT`] it ends
+    /// the streams that require a leader. Other calls go on: they may have written something, and the error
+    /// `no leader` would mean that they have not.
+    pub fn update(&mut self, now: Time, member: MemberStatus) {
+        let has_leader = member.status.leader.is_some();
+        let mut shared = self.shared.borrow_mut();
+        (shared.now, shared.member) = (now, Some(member));
+        shared.sessions.wake(now);
+        while let Some((_, call)) = shared.timers.first().copied().filter(|(time, _)| *time <= now) {
+            shared.timers.pop_first();
+            self.ready.push_back(call);
+        }
+        drop(shared);
+        if has_leader {
+            self.leaderless_since = None;
+        } else if now.since(*self.leaderless_since.get_or_insert(now)) >= NO_LEADER_TIMEOUT {
+            let streams = self.tasks.iter().filter(|(_, task)| task.needs_leader && task.inbox.borrow().is_stream);
+            for call in streams.map(|(call, _)| *call).collect::<Vec<_>>() {
+                self.end(call, Err(error::NO_LEADER));
+            }
+        }
+    }
+
+    pub fn deadline(&self) -> Option<Time> {
+        let shared = self.shared.borrow();
+        let leader_check = (self.needing_leader > 0).then_some(shared.now + LEADER_CHECK_INTERVAL);
+        [shared.timers.first().map(|(time, _)| *time), leader_check, shared.sessions.deadline()]
+            .into_iter()
+            .flatten()
+            .min()
+    }
+
+    /// Polls calls until none is ready.
+    pub fn run(&mut self) {
+        let context = &mut Context::from_waker(Waker::noop());
+        while let Some(call) = self.next_ready() {
+            let Some(task) = self.tasks.get_mut(&call) else { continue };
+            match task.future.as_mut().poll(context) {
+                Poll::Ready(result) => self.end(call, result),
+                Poll::Pending if task.inbox.borrow().is_cancelled => self.cancel(call),
+                Poll::Pending => {}
+            }
+        }
+    }
+
+    fn next_ready(&mut self) -> Option<CallId> {
+        while self.ready.is_empty() {
+            let (request, outcome) = self.shared.borrow_mut().sessions.next_outcome()?;
+            self.complete(request, Completion::Store(outcome));
+        }
+        self.ready.pop_front()
+    }
+
+    pub fn take_outputs(&mut self) -> Vec<CallOutput> {
+        std::mem::take(&mut self.shared.borrow_mut().outputs)
+    }
+
+    // ---- The clients.
+
+    pub fn start(&mut self, needs_leader: bool, serve: impl FnOnce(Call) -> CallFuture) -> CallId {
+        self.last_call.0 += 1;
+        let (id, inbox) = (self.last_call, Rc::new(RefCell::new(Inbox::new(self.memory.clone()))));
+        let future = serve(Call { id, inbox: inbox.clone(), shared: self.shared.clone() });
+        self.tasks.insert(id, Task { future, inbox, needs_leader });
+        self.needing_leader += usize::from(needs_leader);
+        self.ready.push_back(id);
+        id
+    }
+
+    pub fn deliver(&mut self, call: CallId, event: CallEvent) {
+        let Some(task) = self.tasks.get(&call) else { return };
+        task.inbox.borrow_mut().push(event);
+        if task.inbox.borrow().is_overflowing() {
+            return self.end(call, Err(error::TOO_MANY_REQUESTS));
+        }
+        self.ready.push_back(call);
+    }
+
+    /// The transport has taken bytes of replies.
+    pub fn taken(&mut self, call: CallId, bytes: usize) {
+        let Some(task) = self.tasks.get(&call) else { return };
+        let mut inbox = task.inbox.borrow_mut();
+        let had_backpressure = inbox.has_backpressure();
+        inbox.unread = inbox.unread.saturating_sub(bytes);
+        if had_backpressure && !inbox.has_backpressure() {
+            self.ready.push_back(call);
+        }
+    }
+
+    /// The client does not want the reply any more. The call ends, after work that it has to [finish](Call::finish).
+    pub fn cancel(&mut self, call: CallId) {
+        let Some(task) = self.tasks.get(&call) else { return };
+        if task.inbox.borrow().is_finishing {
+            task.inbox.borrow_mut().is_cancelled = true;
+            return;
+        }
+        let task = self.tasks.remove(&call).expect("it was found");
+        self.needing_leader -= usize::from(task.needs_leader);
+        let watches = std::mem::take(&mut task.inbox.borrow_mut().watches);
+        // Dropping the future may submit requests, so the state must not be borrowed.
+        drop(task);
+        watches.into_iter().for_each(|watch| self.shared.borrow_mut().unwatch(watch));
+    }
+
+    fn end(&mut self, call: CallId, result: Result<(), Error>) {
+        self.cancel(call);
+        self.shared.borrow_mut().outputs.push(CallOutput::End(call, result));
+    }
+
+    /// Ends all calls, because the member is stopping.
+    pub fn stop(&mut self) {
+        for call in self.tasks.keys().copied().collect::<Vec<_>>() {
+            self.end(call, Err(error::STOPPED));
+        }
+    }
+
+    // ---- The node.
+
+    /// Executes a request of the driver. [`CallOutput::Executed`] follows.
+    pub fn execute(&mut self, now: Time, id: HttpRequestId, request: StoreRequest) {
+        let mut shared = self.shared.borrow_mut();
+        let id = shared.new_request(Owner::Driver(id));
+        shared.sessions.submit(now, id, request);
+    }
+
+    pub fn take_inputs(&mut self, node: &mut impl Extend<Input>) {
+        self.shared.borrow_mut().sessions.take_inputs(node);
+    }
+
+    pub fn take_edits(&mut self) -> Vec<(u64, Edit)> {
+        std::mem::take(&mut self.shared.borrow_mut().edits)
+    }
+
+    pub fn node_closed(&mut self, now: Time, connection: ConnectionId) {
+        self.shared.borrow_mut().sessions.closed(now, connection);
+    }
+
+    pub fn node_responded(&mut self, now: Time, connection: ConnectionId, response: ClientResponse) {
+        if connection != DIRECT {
+            return self.shared.borrow_mut().sessions.receive(now, connection, response);
+        }
+        let RequestKey::Tag(tag) = response.key() else { return };
+        let request = RequestId(tag);
+        let Some(Owner::Call(call)) = self.shared.borrow().owners.get(&request).copied() else { return };
+        let ends_watch = || self.tasks.get(&call).is_some_and(|task| task.inbox.borrow_mut().watches.remove(&request));
+        match response {
+            ClientResponse::Events { next, payload, .. } => {
+                self.deliver(call, CallEvent::WatchEvents { watch: request, next, payload });
+            }
+            ClientResponse::Refused { refusal, .. } if ends_watch() => {
+                self.shared.borrow_mut().owners.remove(&request);
+                self.deliver(call, CallEvent::WatchRefused { watch: request, refusal });
+            }
+            ClientResponse::Progress { .. } => {}
+            response => self.complete(request, Completion::Node(response)),
+        }
+    }
+
+    /// Answers [`CallOutput::CheckReadiness`].
+    pub fn readiness_checked(&mut self, request: RequestId, is_ready: bool) {
+        self.complete(request, Completion::Readiness(is_ready));
+    }
+
+    fn complete(&mut self, request: RequestId, completion: Completion) {
+        let mut shared = self.shared.borrow_mut();
+        match (shared.owners.remove(&request), completion) {
+            (Some(Owner::Driver(id)), Completion::Store(outcome)) => {
+                shared.outputs.push(CallOutput::Executed(id, outcome));
+            }
+            (Some(Owner::Call(call)), completion) => {
+                if let Some(task) = self.tasks.get(&call) {
+                    task.inbox.borrow_mut().completions.push((request, completion));
+                    self.ready.push_back(call);
+                }
+            }
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,160 @@
+//! The requests that a call sends to the cluster: reads and writes of the store, watches, and administration.
+
+use super::{
+    call::Call,
+    inbox::Completion,
+    shared::{CallOutput, LEADER_CHECK_INTERVAL, Owner, Shared},
+};
+use crate::{
+    error::{self, Error},
+    ids::RequestId,
+    sessions::StoreRequest,
+    status::MemberStatus,
+};
+use bytes::Bytes;
+use iosdb_core::{
+    client::{Ask, Outcome},
+    ids::Revision,
+    membership::Edit,
+    message::{ClientRequest, ClientResponse, ReadMode},
+    time::{Span, Time},
+};
+use iosdb_store::{Transaction, codec::encode_list};
+use std::{future::poll_fn, pin::pin, task::Poll};
+
+/// How long the cluster may take to execute a request, as in etcd with its default settings.
+const REQUEST_TIMEOUT: Span = Span::secs(7);
+/// How long to retry a write that nobody waits for.
+const BACKGROUND_TIMEOUT: Span = Span::secs(600);
+
+fn empty_request() -> Bytes {
+    encode_list(&[Transaction::default().operation()]).into()
+}
+
+impl Call {
+    /// Executes a request of the store. Returns the current revision and the store's reply.
+    pub async fn execute(&self, ask: Ask, payload: Bytes) -> Result<(Revision, Bytes), Error> {
+        error::result_of(self.submit(ask, payload, false).await?)
+    }
+
+    /// As [`Call::execute`], but ahead of others.
+    pub async fn execute_urgently(&self, ask: Ask, payload: Bytes) -> Result<(Revision, Bytes), Error> {
+        error::result_of(self.submit(ask, payload, true).await?)
+    }
+
+    /// Executes a request that changes nothing. As soon as this member has no leader, its own state answers instead.
+    pub async fn execute_or_read_locally(&self, ask: Ask, payload: Bytes) -> Result<(Revision, Bytes), Error> {
+        let (mut execution, mut check_at) = (pin!(self.execute(ask, payload.clone())), Time::ZERO);
+        let executed = poll_fn(|context| {
+            if self.member(|member| member.status.leader.is_none()) {
+                return Poll::Ready(None);
+            }
+            while self.is_due(check_at) {
+                check_at = self.now() + LEADER_CHECK_INTERVAL;
+            }
+            execution.as_mut().poll(context).map(Some)
+        });
+        match executed.await {
+            Some(result) => result,
+            None => self.execute(Ask::Read(ReadMode::Stale), payload).await,
+        }
+    }
+
+    /// The current revision of the cluster.
+    pub async fn current_revision(&self) -> Result<Revision, Error> {
+        Ok(self.execute(Ask::Read(ReadMode::Leader), empty_request()).await?.0)
+    }
+
+    /// The revision that an empty transaction finds. As a write, it adds an entry to the log. Without a leader, it is
+    /// the revision of this member.
+    pub async fn latest_revision(&self, ask: Ask) -> Result<Revision, Error> {
+        Ok(self.execute_or_read_locally(ask, empty_request()).await?.0)
+    }
+
+    /// Executes a request of the store. An error means that it was not sent.
+    pub async fn submit(&self, ask: Ask, payload: Bytes, is_urgent: bool) -> Result<Outcome, Error> {
+        if ask != Ask::Read(ReadMode::Stale) && self.member(MemberStatus::is_learner) {
+            return Err(error::AT_LEARNER);
+        }
+        let request = self.begin(|shared, id| {
+            let deadline = shared.now + REQUEST_TIMEOUT;
+            shared.sessions.submit(shared.now, id, StoreRequest { ask, payload, deadline, is_urgent });
+        });
+        match self.completion(request).await {
+            Completion::Store(outcome) => Ok(outcome),
+            _ => Err(error::UNEXPECTED),
+        }
+    }
+
+    /// Executes a write without waiting for its outcome. It is executed even if this call ends.
+    pub fn execute_later(&self, payload: Bytes) {
+        self.begin(|shared, id| {
+            let deadline = shared.now + BACKGROUND_TIMEOUT;
+            shared.sessions.submit(
+                shared.now,
+                id,
+                StoreRequest { ask: Ask::Write, payload, deadline, is_urgent: true },
+            );
+        });
+    }
+
+    /// Sends the node a request that needs no session, and waits for its response. `request` gets its tag.
+    pub async fn ask_node(&self, request: impl FnOnce(u64) -> ClientRequest) -> Result<ClientResponse, Error> {
+        match self.completion(self.begin(|shared, id| shared.sessions.send(request(id.0)))).await {
+            Completion::Node(response) => Ok(response),
+            _ => Err(error::UNEXPECTED),
+        }
+    }
+
+    /// Has the leader change the configuration, and waits for the response.
+    pub async fn edit(&self, edit: Edit) -> Result<ClientResponse, Error> {
+        match self.completion(self.begin(|shared, id| shared.edits.push((id.0, edit)))).await {
+            Completion::Node(response) => Ok(response),
+            _ => Err(error::UNEXPECTED),
+        }
+    }
+
+    /// Whether the driver answers `/readyz` with success.
+    pub async fn is_ready(&self) -> bool {
+        let request = self.begin(|shared, id| shared.outputs.push(CallOutput::CheckReadiness(id)));
+        matches!(self.completion(request).await, Completion::Readiness(true))
+    }
+
+    /// Opens a watch at this member. Its events come by [`Call::next_event`], at most `credit` bytes ahead of
+    /// [`Call::add_credit`].
+    pub fn watch(&self, payload: Bytes, from: Revision, credit: u32) -> RequestId {
+        let watch = self.begin(|shared, id| {
+            shared.sessions.send(ClientRequest::Watch { tag: id.0, from, credit, payload });
+        });
+        self.inbox.borrow_mut().watches.insert(watch);
+        watch
+    }
+
+    /// Lets the member send more events, and asks for the progress of a watch.
+    pub fn add_credit(&self, watch: RequestId, credit: u32) {
+        self.shared.borrow_mut().sessions.send(ClientRequest::WatchCredit { tag: watch.0, credit });
+    }
+
+    pub fn unwatch(&self, watch: RequestId) {
+        if self.inbox.borrow_mut().watches.remove(&watch) {
+            self.shared.borrow_mut().unwatch(watch);
+        }
+    }
+
+    /// Begins a request whose responses go to this call.
+    fn begin(&self, send: impl FnOnce(&mut Shared, RequestId)) -> RequestId {
+        let shared = &mut *self.shared.borrow_mut();
+        let id = shared.new_request(Owner::Call(self.id));
+        send(shared, id);
+        id
+    }
+
+    async fn completion(&self, request: RequestId) -> Completion {
+        poll_fn(|_| {
+            let completions = &mut self.inbox.borrow_mut().completions;
+            let index = completions.iter().position(|(id, _)| *id == request);
+            index.map_or(Poll::Pending, |index| Poll::Ready(completions.swap_remove(index).1))
+        })
+        .await
+    }
+}

@@ -1,0 +1,83 @@
+//! The state that all calls share with their scheduler.
+
+use crate::{
+    error::Error,
+    ids::{CallId, HttpRequestId, RequestId},
+    sessions::Sessions,
+    status::MemberStatus,
+    version::Version,
+};
+use bytes::Bytes;
+use iosdb_core::{
+    client::Outcome,
+    membership::Edit,
+    message::ClientRequest,
+    time::{Span, Time},
+};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// How often calls that depend on a leader check whether there is one.
+pub(super) const LEADER_CHECK_INTERVAL: Span = Span::secs(1);
+
+/// What the calls have for the gateway.
+#[derive(Debug)]
+pub(crate) enum CallOutput {
+    Message(CallId, Bytes),
+    End(CallId, Result<(), Error>),
+    CheckReadiness(RequestId),
+    /// The outcome of a request of the driver.
+    Executed(HttpRequestId, Outcome),
+}
+
+/// Who waits for a request or watch.
+#[derive(Clone, Copy)]
+pub(super) enum Owner {
+    Call(CallId),
+    Driver(HttpRequestId),
+}
+
+pub(super) struct Shared {
+    pub now: Time,
+    /// Of the URLs at which members speak the protocol of etcd.
+    pub scheme: &'static str,
+    pub version: Version,
+    /// `None` while the member is starting.
+    pub member: Option<MemberStatus>,
+    /// Bytes that one call may collect for a reply.
+    pub reply_max: usize,
+    pub sessions: Sessions,
+    pub last_request: RequestId,
+    pub owners: BTreeMap<RequestId, Owner>,
+    pub timers: BTreeSet<(Time, CallId)>,
+    pub outputs: Vec<CallOutput>,
+    pub edits: Vec<(u64, Edit)>,
+}
+
+impl Shared {
+    pub fn new(scheme: &'static str, reply_max: usize, seed: u64) -> Self {
+        Self {
+            now: Time::ZERO,
+            scheme,
+            version: Version::default(),
+            member: None,
+            reply_max,
+            sessions: Sessions::new(seed),
+            last_request: RequestId::default(),
+            owners: BTreeMap::new(),
+            timers: BTreeSet::new(),
+            outputs: Vec::new(),
+            edits: Vec::new(),
+        }
+    }
+
+    pub fn new_request(&mut self, owner: Owner) -> RequestId {
+        self.last_request.0 += 1;
+        self.owners.insert(self.last_request, owner);
+        self.last_request
+    }
+
+    pub fn unwatch(&mut self, watch: RequestId) {
+        self.owners.remove(&watch);
+        self.sessions.send(ClientRequest::Unwatch { tag: watch.0 });
+    }
+}

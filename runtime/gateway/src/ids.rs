@@ -1,0 +1,36 @@
+//! The identifiers of calls, streams and requests. A connection has the core's [`ConnectionId`].
+
+use iosdb_core::ids::ConnectionId;
+use std::ops::RangeInclusive;
+
+/// A call of a method of etcd. No number is used twice.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub(crate) struct CallId(pub u64);
+
+/// A request or watch that the gateway has sent to the node. No number is used twice.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub(crate) struct RequestId(pub u64);
+
+/// The stream of a client's connection that carries one call or one HTTP request.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct StreamId {
+    pub connection: ConnectionId,
+    pub number: u32,
+}
+
+impl StreamId {
+    pub fn all_of(connection: ConnectionId) -> RangeInclusive<Self> {
+        Self { connection, number: 0 }..=Self { connection, number: u32::MAX }
+    }
+}
+
+/// Identifies an [`HttpRequest`](crate::HttpRequest) until the driver has answered it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct HttpRequestId(pub(crate) HttpOrigin);
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum HttpOrigin {
+    Client(StreamId),
+    /// The health service of gRPC asks for `/readyz`.
+    ReadinessCheck(RequestId),
+}

@@ -1,0 +1,117 @@
+//! One session: the client state machine that remote clients use, connected to the node in memory. So retries,
+//! exactly-once execution and the three outcomes of a request hold for clients of etcd too.
+//!
+//! Its only endpoint is the node of this member, so it need not verify the cluster. If another member leads, the node
+//! forwards the requests ([`ConnectionId::is_local`]). Without a leader, or if a forwarded request is lost, the client
+//! retries until the deadline.
+
+use crate::ids::RequestId;
+use iosdb_core::{
+    client::{Client, ClientInput, ClientNote, ClientOptions, ClientOutput, EndpointId, Outcome},
+    ids::{ClusterId, ConnectionId, NodeId},
+    interface::Input,
+    message::{ClientRequest, ClientResponse, ClusterFacts},
+    time::Time,
+};
+use std::collections::{BTreeMap, VecDeque};
+
+/// The client's only endpoint.
+const NODE: EndpointId = EndpointId(0);
+/// The cluster that the client believes to use. It is never compared with a real one.
+const CLUSTER: ClusterFacts = ClusterFacts { id: ClusterId(0), members: 1, quorum: 1 };
+
+/// What all sessions produce.
+#[derive(Debug, Default)]
+pub(super) struct Outbox {
+    /// In the order in which the node must get them.
+    pub inputs: Vec<Input>,
+    pub outcomes: VecDeque<(RequestId, Outcome)>,
+}
+
+#[derive(Debug)]
+pub(super) struct Session {
+    client: Client,
+    /// The current or next connection. Each number is used once.
+    connection: ConnectionId,
+    is_connected: bool,
+    /// Both are empty between steps, and kept for their memory.
+    inputs: VecDeque<ClientInput>,
+    outputs: Vec<ClientOutput>,
+}
+
+impl Session {
+    /// It registers with the cluster at its first write.
+    pub fn new(connection: ConnectionId, seed: u64, now: Time) -> Self {
+        let client = Client::new(vec!["this node".to_owned()], ClientOptions::default(), seed, now);
+        Self { client, connection, is_connected: false, inputs: VecDeque::new(), outputs: Vec::new() }
+    }
+
+    /// Number of requests without an outcome.
+    pub fn outstanding(&self) -> usize {
+        self.client.outstanding()
+    }
+
+    pub fn deadline(&self) -> Option<Time> {
+        self.client.deadline()
+    }
+
+    pub fn uses(&self, connection: ConnectionId) -> bool {
+        self.is_connected && connection == self.connection
+    }
+
+    pub fn receive(&mut self, now: Time, response: ClientResponse, outbox: &mut Outbox) {
+        self.step(now, ClientInput::Received { endpoint: NODE, response }, outbox);
+    }
+
+    /// The node has closed the connection.
+    pub fn closed(&mut self, now: Time, outbox: &mut Outbox) {
+        self.drop_connection();
+        self.step(now, ClientInput::Disconnected { endpoint: NODE }, outbox);
+    }
+
+    fn drop_connection(&mut self) {
+        self.is_connected = false;
+        self.connection.0 += 1;
+    }
+
+    pub fn step(&mut self, now: Time, input: ClientInput, outbox: &mut Outbox) {
+        let mut outputs = std::mem::take(&mut self.outputs);
+        self.inputs.push_back(input);
+        while let Some(input) = self.inputs.pop_front() {
+            self.client.step(now, input, &mut outputs);
+            outputs.drain(..).for_each(|output| self.perform(output, outbox));
+        }
+        self.outputs = outputs;
+    }
+
+    fn perform(&mut self, output: ClientOutput, outbox: &mut Outbox) {
+        let connection = self.connection;
+        match output {
+            ClientOutput::Connect { endpoint } => {
+                self.is_connected = true;
+                self.inputs.push_back(ClientInput::Connected { endpoint });
+            }
+            ClientOutput::Disconnect { .. } => {
+                outbox.inputs.extend(self.is_connected.then_some(Input::Gone { connection }));
+                self.drop_connection();
+            }
+            ClientOutput::Send { endpoint, request: ClientRequest::Members { tag } } => {
+                let response =
+                    ClientResponse::Members { tag, node: NodeId(0), cluster: Some(CLUSTER), members: BTreeMap::new() };
+                self.inputs.push_back(ClientInput::Received { endpoint, response });
+            }
+            ClientOutput::Send { request, .. } => outbox.inputs.push(Input::Client { connection, request }),
+            ClientOutput::Complete { operation, outcome } => {
+                outbox.outcomes.push_back((RequestId(operation.0), outcome));
+            }
+            ClientOutput::Note(note @ (ClientNote::GaveUpSession { .. } | ClientNote::Registered { .. })) => {
+                tracing::debug!(?note, "session of the gateway");
+            }
+            ClientOutput::Note(note) => tracing::trace!(?note, "session of the gateway"),
+            ClientOutput::Learned { .. }
+            | ClientOutput::Events { .. }
+            | ClientOutput::WatchEnded { .. }
+            | ClientOutput::Closed => unreachable!("it learns no members, has no watches, and is never closed"),
+        }
+    }
+}

@@ -1,0 +1,39 @@
+//! What the gateway knows of its member without a request.
+
+use iosdb_core::{
+    ids::{NodeId, Revision},
+    message::{Status, Storage, Usage},
+};
+
+/// The state of the member, which the driver passes to every [turn](crate::Gateway::turn).
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct MemberStatus {
+    pub status: Status,
+    /// Changes before this revision are compacted.
+    pub oldest: Revision,
+    pub usage: Usage,
+    pub storage: Storage,
+    /// The time of day in nanoseconds since 1970.
+    pub unix_ns: u64,
+}
+
+impl MemberStatus {
+    /// A number that grows with each view. A view is a round and a node, and there are fewer than 64 nodes.
+    pub(crate) fn term(&self) -> u64 {
+        self.status.view.round << 6 | u64::from(self.status.view.node.0)
+    }
+
+    /// Whether it follows the log without a vote. It then forwards no requests to the leader.
+    pub(crate) fn is_learner(&self) -> bool {
+        self.status.role == "learner"
+    }
+
+    pub(crate) fn cluster_id(&self) -> u64 {
+        self.status.cluster.map_or(0, |cluster| cluster.0 as u64)
+    }
+}
+
+/// The id of a member for clients of etcd, where 0 means none.
+pub(crate) fn member_id(node: NodeId) -> u64 {
+    u64::from(node.0) + 1
+}
