@@ -3,7 +3,7 @@
 //! A snapshot also has the store's history and the kept replies of sessions. They may be far larger than the state, and
 //! hold values that were deleted on purpose.
 
-use crate::snapshot;
+use crate::store;
 use alloc::vec::Vec;
 use iosdb_core::service::{
     session::{Part, classify},
@@ -36,7 +36,7 @@ impl BackupFilter {
                 || match classify(part) {
                     Part::Session => false,
                     Part::Service(part) => {
-                        !(*self.is_store.get_or_insert(snapshot::is_head(part)) && snapshot::is_change(part))
+                        !(*self.is_store.get_or_insert(store::is_head(part)) && store::is_change(part))
                     }
                     Part::Other => true,
                 };

@@ -2,7 +2,12 @@
 
 use alloc::vec::Vec;
 use core::{fmt, marker::PhantomData};
-use iosdb_core::service::word_bytes;
+use iosdb_core::{
+    ids::LeaseId,
+    message::{Alarm, AlarmKind},
+    service::word_bytes,
+    time::Span,
+};
 
 /// The bytes left to decode. A length is used only if that many bytes are there.
 #[derive(Clone, Debug)]
@@ -77,6 +82,12 @@ pub fn push_words<const N: usize>(out: &mut Vec<u8>, words: [u64; N]) {
     out.extend_from_slice(word_bytes(words).as_flattened());
 }
 
+/// Appends a tag and integers.
+pub fn push_numbers<const N: usize>(out: &mut Vec<u8>, tag: u8, numbers: [u64; N]) {
+    out.push(tag);
+    push_words(out, numbers);
+}
+
 /// A part of a request or reply that encodes and decodes itself. Decoding borrows keys and values.
 pub trait Item<'a>: Sized {
     fn encode(&self, out: &mut Vec<u8>);
@@ -92,6 +103,38 @@ impl<'a> Item<'a> for &'a [u8] {
 
     fn decode(from: &mut Cursor<'a>) -> Option<Self> {
         from.bytes()
+    }
+}
+
+impl Item<'_> for Span {
+    fn encode(&self, out: &mut Vec<u8>) {
+        push_words(out, [self.0]);
+    }
+
+    fn decode(from: &mut Cursor<'_>) -> Option<Self> {
+        from.u64().map(Span)
+    }
+}
+
+impl<'a> Item<'a> for LeaseId {
+    fn encode(&self, out: &mut Vec<u8>) {
+        push_words(out, [self.0]);
+    }
+
+    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
+        from.u64().map(LeaseId)
+    }
+}
+
+impl<'a> Item<'a> for Alarm {
+    fn encode(&self, out: &mut Vec<u8>) {
+        push_words(out, [self.member]);
+        out.push(self.kind as u8);
+    }
+
+    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
+        let member = from.u64()?;
+        Some(Alarm { member, kind: *[AlarmKind::NoSpace, AlarmKind::Corrupt].get(usize::from(from.u8()?))? })
     }
 }
 

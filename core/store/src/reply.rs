@@ -19,11 +19,7 @@
 //! ```
 //! A list has a length (u32) in bytes before it.
 
-use super::{
-    codec::{Cursor, Item, List, push_bytes, push_words},
-    read::REQUEST_VISITED_MAX,
-    watch::DELETIONS_MAX,
-};
+use super::codec::{Cursor, Item, List, push_bytes, push_words};
 use alloc::{boxed::Box, vec::Vec};
 use core::fmt;
 use iosdb_core::{
@@ -33,6 +29,11 @@ use iosdb_core::{
 
 /// Maximum bytes of entries in one reply. A range that does not fit says where to go on.
 pub const REPLY_MAX: usize = 2 << 20;
+/// Maximum number of keys that one request looks at, with all its ranges, conditions and deletions.
+pub(super) const REQUEST_VISITED_MAX: usize = 100_000;
+/// Maximum bytes of events that the deletions of one revision cause. A watch without previous entries gets them in one
+/// message. Writes are bounded by the length of their request. Previous entries have no bound, so they come in parts.
+pub(super) const DELETIONS_MAX: usize = 16 << 20;
 
 /// What the store knows of a key besides its value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -85,16 +86,6 @@ impl Item<'_> for Marks {
     fn decode(from: &mut Cursor<'_>) -> Option<Self> {
         let (created, modified) = (Revision(from.u64()?), Revision(from.u64()?));
         Some(Marks { created, modified, version: from.u64()?, lease: LeaseId(from.u64()?) })
-    }
-}
-
-impl Item<'_> for Span {
-    fn encode(&self, out: &mut Vec<u8>) {
-        push_words(out, [self.0]);
-    }
-
-    fn decode(from: &mut Cursor<'_>) -> Option<Self> {
-        from.u64().map(Span)
     }
 }
 

@@ -2,18 +2,23 @@
 //! those before it are taken back from the history.
 
 use super::{
-    ALARMS_MAX, Alarm, Attach, Entry, Keys, LeaseId, List, Marks, Operation, Problem, Put, Revision, Store,
+    ALARMS_MAX, Entry, Store,
     history::Position,
     key::Key,
     leases::{TTL_MAX, TTL_MIN, Term},
     read::Need,
-    reply::Writer,
-    request::RAISED_MAX,
-    watch::deletion_bytes,
+};
+use crate::{
+    Attach, Keys, List, Marks, Operation, Problem, Put, reply::Writer, request::RAISED_MAX, watch::deletion_bytes,
 };
 use alloc::{boxed::Box, format, string::ToString, vec::Vec};
 use core::mem;
-use iosdb_core::{service::Applied, time::Span};
+use iosdb_core::{
+    ids::{LeaseId, Revision},
+    message::Alarm,
+    service::Applied,
+    time::Span,
+};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Before each batch, leases that are over end until this many keys are deleted. The last one may exceed it. The rest

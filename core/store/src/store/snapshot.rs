@@ -10,15 +10,23 @@
 //! keys have their length before them, and a value takes the rest of its part.
 
 use super::{
-    Alarm, Capture, Captured, Entry, LeaseId, Marks, Revision, Store, Time,
-    codec::{Cursor, Item, push_bytes, push_words},
+    Entry, Store,
     history::{Change, History, Position},
     key::Key,
     leases::{TTL_MAX, Term},
 };
+use crate::{
+    Marks,
+    codec::{Cursor, Item, push_bytes, push_words},
+};
 use alloc::{boxed::Box, vec::Vec};
 use core::ops::{Bound, Range};
-use iosdb_core::{service::snapshot::COUNT_MAX, time::Span};
+use iosdb_core::{
+    ids::{LeaseId, Revision},
+    message::Alarm,
+    service::{Captured, capture::Capture, snapshot::COUNT_MAX},
+    time::{Span, Time},
+};
 use xxhash_rust::xxh3::xxh3_64;
 
 const HEAD: u8 = 0;

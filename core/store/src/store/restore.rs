@@ -1,9 +1,15 @@
 //! The store's part in a [restore](iosdb_core::backup): it forgets its history, and its leases get new ids.
 
-use super::{Entry, History, LeaseId, Marks, Position, Revision, Store, Time, leases::Term};
+use super::{Entry, History, Position, Store, leases::Term};
+use crate::Marks;
 use alloc::vec::Vec;
 use core::ops::Bound;
-use iosdb_core::{backup::RestoredLeases, service::snapshot::COUNT_MAX};
+use iosdb_core::{
+    backup::RestoredLeases,
+    ids::{LeaseId, Revision},
+    service::snapshot::COUNT_MAX,
+    time::Time,
+};
 use xxhash_rust::xxh3::xxh3_64;
 
 impl Store {

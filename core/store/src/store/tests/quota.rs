@@ -100,7 +100,7 @@ fn an_alarm_blocks_writes_until_it_is_cleared_and_is_part_of_snapshots() {
     let (mut copy, mut head) = (shop.store.blank(), Vec::new());
     shop.store.snapshot_begin();
     assert_eq!(shop.store.snapshot_next(&mut head), Captured::Taken);
-    assert!(crate::snapshot::is_head(&head) && copy.restore(&head));
+    assert!(is_head(&head) && copy.restore(&head));
     assert_eq!((copy.usage().alarms.len(), copy.fingerprint()), (2, shop.store.fingerprint()));
     copy.prepare_restore(RestoredLeases::Drop);
     assert_eq!(copy.usage().alarms, [], "a restored cluster has none");

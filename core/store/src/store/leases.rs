@@ -3,10 +3,8 @@
 //! All times are log time. So replicas agree on when a lease ends, an election consumes none of it, and a leader that
 //! was paused ends nothing when it comes back.
 
-use super::{
-    key::Key,
-    watch::{DELETIONS_MAX, deletion_bytes},
-};
+use super::key::Key;
+use crate::{reply::DELETIONS_MAX, watch::deletion_bytes};
 use alloc::collections::{BTreeMap, BTreeSet};
 use core::ops::Bound;
 use iosdb_core::{

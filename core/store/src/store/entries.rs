@@ -181,7 +181,7 @@ impl Eq for Entries {}
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Marks, Position};
+    use crate::{Marks, store::Position};
     use alloc::{boxed::Box, format, string::String};
     use iosdb_core::ids::Revision;
     use rand_chacha::{

@@ -1,6 +1,7 @@
 //! Tests of the store with encoded requests: revisions, atomicity, history, leases, limits, snapshots, invalid bytes.
 
-use super::{
+use super::*;
+use crate::{
     codec::encode_list,
     request::{DEPTH_MAX, OPERATIONS_MAX, encode},
     *,
@@ -426,7 +427,7 @@ fn the_deletions_of_one_revision_fit_into_one_message() {
     let attach =
         |key, lease| Operation::Put(Put { key, value: Some(b""), lease: Attach::To(LeaseId(lease)), previous: false });
     let attached = keys.iter().take_while(|key| !show(&shop.run(&[attach(key, 1)])).contains("refused")).count();
-    assert_eq!(attached, watch::DELETIONS_MAX / 100_053);
+    assert_eq!(attached, reply::DELETIONS_MAX / 100_053);
     assert_eq!(show(&shop.run(&[attach(&keys[0], 1)])), "ok", "it is attached already");
     keys[attached..].iter().for_each(|key| _ = shop.run(&[attach(key, 0)]));
     let (all, revoke) = (

@@ -1,17 +1,17 @@
 //! Reads of the store: ranges of keys in the current state or in an earlier one, and conditions on keys.
 
-use super::{
-    By, Compare, Entry, Keys, List, Marks, Operation, Order, Part, Problem, Range, Relation, Revision, Store, Target,
-    key::Key, reply::Writer,
+use super::{Entry, Store, key::Key};
+use crate::{
+    By, Compare, Keys, List, Marks, Operation, Order, Part, Problem, Range, Relation, Target,
+    reply::{REQUEST_VISITED_MAX, Writer},
 };
 use alloc::vec::Vec;
 use core::{cmp::Ordering, ops::Bound};
+use iosdb_core::ids::Revision;
 
 /// Maximum number of keys that one range visits. The reply then says where to go on, so that others do not wait behind
 /// a long read.
 pub const VISITED_MAX: usize = 10_000;
-/// Maximum number of keys that one request looks at, with all its ranges, conditions and deletions.
-pub const REQUEST_VISITED_MAX: usize = 100_000;
 
 /// Whether a result must be whole.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -176,7 +176,7 @@ impl Store {
 
 fn pair<'a>(key: &'a Key, entry: &'a Entry, part: Part) -> super::Pair<'a> {
     let pair = entry.pair(key.as_slice());
-    if part == Part::Keys { super::Pair { value: b"", ..pair } } else { pair }
+    if part == Part::Keys { crate::Pair { value: b"", ..pair } } else { pair }
 }
 
 fn is_wanted(range: &Range<'_>, marks: &Marks) -> bool {

@@ -10,11 +10,14 @@
 //! A request is judged by the state at its admission, and may do something else when it is executed. So the first two
 //! kinds end at a ceiling. Above it, both branches of a transaction count, and a deletion pays for no put.
 
-use super::{
-    Attach, ENTRY_BYTES, Entry, Key, LeaseId, List, Operation, Put, Revision, Store, leases::LEASE_BYTES, reply::Writer,
-};
+use super::{ENTRY_BYTES, Entry, Key, Store, leases::LEASE_BYTES};
+use crate::{Attach, List, Operation, Put, reply::Writer};
 use alloc::vec::Vec;
-use iosdb_core::{message::AlarmKind, service::Objection};
+use iosdb_core::{
+    ids::{LeaseId, Revision},
+    message::AlarmKind,
+    service::Objection,
+};
 
 /// Bytes by which a request may lengthen values that exist.
 const SLACK: u64 = 64;

@@ -1,9 +1,7 @@
 //! Conditions of transactions, and a builder for them.
 
-use super::{
-    codec::{Cursor, Item, List, push_bytes},
-    request::{Keys, Operation, Part, Range, push_numbers},
-};
+use super::{Keys, Operation, Part, Range};
+use crate::codec::{Cursor, Item, List, push_bytes, push_numbers};
 use alloc::vec::Vec;
 use iosdb_core::ids::{LeaseId, Revision};
 

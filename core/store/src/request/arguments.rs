@@ -1,0 +1,300 @@
+//! The arguments of ranges and puts: intervals of keys, orders, filters and leases.
+
+use crate::codec::{Cursor, Item, push_bytes, push_words};
+use alloc::vec::Vec;
+use iosdb_core::ids::{LeaseId, Revision};
+
+/// A key, or an interval of keys.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Keys<'a> {
+    One(&'a [u8]),
+    /// From the first key on and before the second one.
+    Between(&'a [u8], &'a [u8]),
+    /// This key and all after it.
+    From(&'a [u8]),
+}
+
+impl<'a> Keys<'a> {
+    pub const ALL: Keys<'static> = Keys::From(b"");
+
+    /// The keys that start with `prefix` and are not before `from`. `end` is where the interval keeps its end.
+    pub fn with_prefix(prefix: &'a [u8], from: &'a [u8], end: &'a mut Vec<u8>) -> Self {
+        end.clear();
+        end.extend_from_slice(prefix);
+        while end.last() == Some(&u8::MAX) {
+            end.pop();
+        }
+        let from = from.max(prefix);
+        let Some(last) = end.last_mut() else { return Keys::From(from) };
+        *last += 1;
+        Keys::Between(from, end)
+    }
+
+    /// The first key that can be among them.
+    pub fn first(&self) -> &'a [u8] {
+        match *self {
+            Keys::One(key) | Keys::Between(key, _) | Keys::From(key) => key,
+        }
+    }
+
+    /// Those of the keys that are not before `from`.
+    pub fn starting_at(&self, from: &'a [u8]) -> Self {
+        match *self {
+            Keys::One(key) => Keys::One(key),
+            Keys::Between(first, end) => Keys::Between(first.max(from), end),
+            Keys::From(first) => Keys::From(first.max(from)),
+        }
+    }
+
+    pub fn contains(&self, key: &[u8]) -> bool {
+        match *self {
+            Keys::One(one) => one == key,
+            Keys::Between(first, end) => first <= key && key < end,
+            Keys::From(first) => first <= key,
+        }
+    }
+
+    /// The length of its longest bound, for size limits.
+    pub(crate) fn longest(&self) -> &'a [u8] {
+        match *self {
+            Keys::Between(first, end) if end.len() > first.len() => end,
+            _ => self.first(),
+        }
+    }
+}
+
+impl<'a> Item<'a> for Keys<'a> {
+    fn encode(&self, out: &mut Vec<u8>) {
+        match *self {
+            Keys::One(key) => {
+                out.push(0);
+                push_bytes(out, key);
+            }
+            Keys::Between(first, end) => {
+                out.push(1);
+                push_bytes(out, first);
+                push_bytes(out, end);
+            }
+            Keys::From(first) => {
+                out.push(2);
+                push_bytes(out, first);
+            }
+        }
+    }
+
+    #[inline]
+    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
+        Some(match from.u8()? {
+            0 => Keys::One(from.bytes()?),
+            1 => Keys::Between(from.bytes()?, from.bytes()?),
+            2 => Keys::From(from.bytes()?),
+            _ => return None,
+        })
+    }
+}
+
+/// The parts of each entry that a range returns.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Part {
+    #[default]
+    Entries,
+    Keys,
+    /// Only the number of keys.
+    Count,
+}
+
+/// The order of a range's result.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Order {
+    pub by: By,
+    pub descending: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum By {
+    #[default]
+    Key,
+    Version,
+    Created,
+    Modified,
+    Value,
+}
+
+/// A read of keys. It returns at most what fits into a reply; the reply then says where to go on.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Range<'a> {
+    pub keys: Keys<'a>,
+    /// The state to read: as it was at this revision. `Revision(0)` reads the current state.
+    pub at: Revision,
+    /// Maximum number of keys to return.
+    pub limit: u32,
+    pub order: Order,
+    pub part: Part,
+    /// Only keys whose last write is within these revisions, both included.
+    pub modified: (Revision, Revision),
+    /// Only keys that were created within these revisions, both included.
+    pub created: (Revision, Revision),
+}
+
+const ANY: (Revision, Revision) = (Revision(0), Revision(u64::MAX));
+
+impl<'a> Range<'a> {
+    /// A value of `at` that stands for the negative revisions of etcd. It is refused as compacted.
+    pub const NEGATIVE: Revision = Revision(1 << 63);
+
+    /// All entries of these keys in the current state, in the order of their keys.
+    pub const fn new(keys: Keys<'a>) -> Self {
+        let order = Order { by: By::Key, descending: false };
+        Self { keys, at: Revision(0), limit: u32::MAX, order, part: Part::Entries, modified: ANY, created: ANY }
+    }
+
+    pub(crate) fn is_filtered(&self) -> bool {
+        (self.modified, self.created) != (ANY, ANY)
+    }
+}
+
+/// A write of one key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Put<'a> {
+    pub key: &'a [u8],
+    /// `None` keeps the current value, and fails without one.
+    pub value: Option<&'a [u8]>,
+    pub lease: Attach,
+    /// Return the entry as it was before.
+    pub previous: bool,
+}
+
+/// The lease of a key after a write. The key is deleted when the lease ends.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Attach {
+    /// This one, or none.
+    To(LeaseId),
+    /// The one that the key has. Fails if there is no such key.
+    Keep,
+}
+
+/// The flags of a range: which optional fields follow. The last two are the [`Part`].
+mod range_flags {
+    pub const AT: u8 = 1;
+    pub const LIMIT: u8 = 2;
+    pub const ORDER: u8 = 4;
+    pub const MODIFIED: u8 = 8;
+    pub const CREATED: u8 = 16;
+    pub const KEYS: u8 = 32;
+    pub const COUNT: u8 = 64;
+    pub const ALL: u8 = 127;
+}
+
+mod put_flags {
+    pub const VALUE: u8 = 1;
+    pub const LEASE: u8 = 2;
+    pub const KEEP_LEASE: u8 = 4;
+    pub const PREVIOUS: u8 = 8;
+    pub const ALL: u8 = 15;
+}
+
+/// The flags whose condition holds.
+pub(super) fn flags<const N: usize>(conditions: [(u8, bool); N]) -> u8 {
+    conditions.iter().filter(|(_, holds)| *holds).fold(0, |flags, (flag, _)| flags | flag)
+}
+
+impl<'a> Item<'a> for Range<'a> {
+    fn encode(&self, out: &mut Vec<u8>) {
+        use range_flags::{AT, COUNT, CREATED, KEYS, LIMIT, MODIFIED, ORDER};
+        let Range { keys, at, limit, order, part, modified, created } = *self;
+        let flags = flags([
+            (AT, at != Revision(0)),
+            (LIMIT, limit != u32::MAX),
+            (ORDER, order != Order::default()),
+            (MODIFIED, modified != ANY),
+            (CREATED, created != ANY),
+            (KEYS, part == Part::Keys),
+            (COUNT, part == Part::Count),
+        ]);
+        out.push(flags);
+        keys.encode(out);
+        if flags & AT != 0 {
+            push_words(out, [at.0]);
+        }
+        if flags & LIMIT != 0 {
+            out.extend_from_slice(&limit.to_le_bytes());
+        }
+        if flags & ORDER != 0 {
+            out.push(order.by as u8 * 2 + u8::from(order.descending));
+        }
+        for (flag, (first, last)) in [(MODIFIED, modified), (CREATED, created)] {
+            if flags & flag != 0 {
+                push_words(out, [first.0, last.0]);
+            }
+        }
+    }
+
+    #[inline]
+    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
+        use range_flags::{ALL, AT, COUNT, CREATED, KEYS, LIMIT, MODIFIED, ORDER};
+        let flags = from.u8().filter(|flags| flags & !ALL == 0)?;
+        let mut range = Range::new(Keys::decode(from)?);
+        if flags & AT != 0 {
+            range.at = Revision(from.u64()?);
+        }
+        if flags & LIMIT != 0 {
+            range.limit = from.u32()?;
+        }
+        if flags & ORDER != 0 {
+            let order = from.u8()?;
+            let by = [By::Key, By::Version, By::Created, By::Modified, By::Value].get(usize::from(order / 2))?;
+            range.order = Order { by: *by, descending: order % 2 == 1 };
+        }
+        if flags & MODIFIED != 0 {
+            range.modified = (Revision(from.u64()?), Revision(from.u64()?));
+        }
+        if flags & CREATED != 0 {
+            range.created = (Revision(from.u64()?), Revision(from.u64()?));
+        }
+        range.part = match flags & (KEYS | COUNT) {
+            0 => Part::Entries,
+            KEYS => Part::Keys,
+            COUNT => Part::Count,
+            _ => return None,
+        };
+        Some(range)
+    }
+}
+
+impl<'a> Item<'a> for Put<'a> {
+    fn encode(&self, out: &mut Vec<u8>) {
+        use put_flags::{KEEP_LEASE, LEASE, PREVIOUS, VALUE};
+        let Put { key, value, lease, previous } = *self;
+        let keeps = lease == Attach::Keep;
+        out.push(flags([
+            (VALUE, value.is_some()),
+            (LEASE, !keeps && lease != Attach::To(LeaseId::NONE)),
+            (KEEP_LEASE, keeps),
+            (PREVIOUS, previous),
+        ]));
+        push_bytes(out, key);
+        if let Some(value) = value {
+            push_bytes(out, value);
+        }
+        if let Attach::To(lease) = lease
+            && lease != LeaseId::NONE
+        {
+            push_words(out, [lease.0]);
+        }
+    }
+
+    #[inline]
+    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
+        use put_flags::{ALL, KEEP_LEASE, LEASE, PREVIOUS, VALUE};
+        let flags = from.u8().filter(|flags| flags & !ALL == 0)?;
+        let key = from.bytes()?;
+        let value = if flags & VALUE != 0 { Some(from.bytes()?) } else { None };
+        let lease = match flags & (LEASE | KEEP_LEASE) {
+            0 => Attach::To(LeaseId::NONE),
+            LEASE => Attach::To(LeaseId(from.u64()?)),
+            KEEP_LEASE => Attach::Keep,
+            _ => return None,
+        };
+        Some(Put { key, value, lease, previous: flags & PREVIOUS != 0 })
+    }
+}

@@ -1,0 +1,172 @@
+//! The store's requests: encoding, checking and splitting them.
+//!
+//! A request is a list of operations, executed atomically and in order. [`Operation::If`] holds further operations, so
+//! a request with one of it is a transaction. Decoding copies nothing.
+
+mod arguments;
+mod operation;
+mod transaction;
+
+pub use arguments::{Attach, By, Keys, Order, Part, Put, Range};
+pub use operation::{Operation, is_refresh};
+pub use transaction::{Compare, Relation, Target, Transaction};
+
+use crate::codec::{Item, List};
+use alloc::{collections::BTreeSet, vec::Vec};
+use bytes::Bytes;
+use core::fmt;
+use iosdb_core::{ids::Revision, service::Access};
+
+/// Maximum number of operations in one request, those inside of [`Operation::If`] included. Etcd has no fixed limit;
+/// its default is 128.
+pub const OPERATIONS_MAX: usize = 1024;
+/// The highest revision for [`Operation::Raise`]. It leaves more revisions than a store can ever use.
+pub const RAISED_MAX: Revision = Revision(1 << 62);
+/// How deep [`Operation::If`] may be nested. Clients of etcd nest transactions ten deep.
+pub const DEPTH_MAX: usize = 16;
+
+/// The error for bytes that are not a valid request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum BadRequest {
+    /// They are not the encoding of any request.
+    Malformed,
+    /// They contain no operation.
+    Empty,
+    /// They contain more than [`OPERATIONS_MAX`].
+    TooMany,
+    /// Transactions are nested deeper than [`DEPTH_MAX`].
+    TooDeep,
+    /// This operation must be the only one of its request.
+    NotAlone(&'static str),
+    /// The revision is to be raised above [`RAISED_MAX`].
+    TooHigh,
+}
+
+impl fmt::Display for BadRequest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            BadRequest::Malformed => f.write_str("the bytes are not a request of the store"),
+            BadRequest::Empty => f.write_str("the request has no operation"),
+            BadRequest::TooMany => write!(f, "the request has more than {OPERATIONS_MAX} operations"),
+            BadRequest::TooDeep => write!(f, "transactions are nested deeper than {DEPTH_MAX}"),
+            BadRequest::NotAlone(name) => write!(f, "a {name} must be the only operation of its request"),
+            BadRequest::TooHigh => write!(f, "a revision can be raised to {RAISED_MAX} at most"),
+        }
+    }
+}
+
+impl core::error::Error for BadRequest {}
+
+/// Encodes a request.
+pub fn encode(operations: &[Operation<'_>]) -> Result<Bytes, BadRequest> {
+    // Exactly the length of a put, so that most requests need one allocation.
+    let length = |operation: &Operation<'_>| {
+        10 + operation.key().map_or(0, <[u8]>::len) + operation.value().map_or(0, <[u8]>::len)
+    };
+    let mut bytes = Vec::with_capacity(operations.iter().map(length).sum());
+    operations.iter().for_each(|operation| operation.encode(&mut bytes));
+    check(&bytes)?;
+    Ok(Bytes::from(bytes))
+}
+
+/// Splits a request before each operation that writes a key again, because the store refuses to write a key twice in
+/// one request. Returns the parts in their order. Each takes effect as a whole, but not all of them together.
+pub fn split_rewrites(request: &[u8]) -> Vec<Bytes> {
+    let mut parts = Vec::new();
+    let mut part = Vec::new();
+    let (mut written, mut deleted) = (BTreeSet::new(), Vec::new());
+    for operation in List::<Operation<'_>>::new(request).into_iter().flatten() {
+        let mut writes = Vec::new();
+        collect_writes(&operation, &mut writes);
+        let is_again = |write: &Written<'_>| match write {
+            Written::Put(key) => written.contains(key) || deleted.iter().any(|keys: &Keys<'_>| keys.contains(key)),
+            Written::Deleted(keys) => {
+                written.range(keys.first()..).next().is_some_and(|key: &&[u8]| keys.contains(key))
+            }
+        };
+        if writes.iter().any(is_again) {
+            parts.push(Bytes::from(core::mem::take(&mut part)));
+            written.clear();
+            deleted.clear();
+        }
+        operation.encode(&mut part);
+        for write in writes {
+            match write {
+                Written::Put(key) => _ = written.insert(key),
+                Written::Deleted(keys) => deleted.push(keys),
+            }
+        }
+    }
+    parts.push(Bytes::from(part));
+    parts
+}
+
+/// A write that an operation may make.
+enum Written<'a> {
+    Put(&'a [u8]),
+    Deleted(Keys<'a>),
+}
+
+fn collect_writes<'a>(operation: &Operation<'a>, writes: &mut Vec<Written<'a>>) {
+    match *operation {
+        Operation::Put(Put { key, .. }) | Operation::Increment { key, .. } => writes.push(Written::Put(key)),
+        Operation::Delete { keys, .. } => writes.push(Written::Deleted(keys)),
+        Operation::If { then, otherwise, .. } => {
+            let both = then.into_iter().chain(otherwise);
+            both.flatten().for_each(|operation| collect_writes(&operation, writes));
+        }
+        // The keys of sequential puts are new. All other operations write no key, or stand alone.
+        _ => {}
+    }
+}
+
+/// Checks a whole request, and tells whether it only reads.
+pub fn check(request: &[u8]) -> Result<Access, BadRequest> {
+    let operations = List::new(request);
+    let count = check_list(operations, 0)?;
+    if count == 0 {
+        return Err(BadRequest::Empty);
+    }
+    if count > 1
+        && let Some(operation) = find_alone(operations)
+    {
+        return Err(BadRequest::NotAlone(operation.name()));
+    }
+    let writes = operations.items().any(|operation| operation.writes());
+    Ok(if writes { Access::Write } else { Access::Read })
+}
+
+/// Checks a list of operations at this depth, and returns how many there are, nested ones included.
+fn check_list(operations: List<'_, Operation<'_>>, depth: usize) -> Result<usize, BadRequest> {
+    let mut count = 0;
+    for operation in operations {
+        count += 1;
+        match operation.ok_or(BadRequest::Malformed)? {
+            Operation::If { compares, then, otherwise } => {
+                if depth == DEPTH_MAX {
+                    return Err(BadRequest::TooDeep);
+                }
+                if !compares.is_valid() {
+                    return Err(BadRequest::Malformed);
+                }
+                count += compares.into_iter().count();
+                count += check_list(then, depth + 1)? + check_list(otherwise, depth + 1)?;
+            }
+            Operation::Refresh { leases } if !leases.is_valid() => return Err(BadRequest::Malformed),
+            Operation::Raise { revision } if revision > RAISED_MAX => return Err(BadRequest::TooHigh),
+            _ => {}
+        }
+        if count > OPERATIONS_MAX {
+            return Err(BadRequest::TooMany);
+        }
+    }
+    Ok(count)
+}
+
+/// An operation anywhere in a valid list that must be alone.
+fn find_alone<'a>(operations: List<'a, Operation<'a>>) -> Option<Operation<'a>> {
+    operations.items().find_map(|operation| match operation {
+        Operation::If { then, otherwise, .. } => find_alone(then).or_else(|| find_alone(otherwise)),
+        other => other.is_alone().then_some(other),
+    })
+}

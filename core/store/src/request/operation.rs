@@ -1,0 +1,319 @@
+//! The operations of a request, and their encoding.
+//!
+//! ```text
+//! request    operation+
+//! operation  01  flags u8  keys  [at u64] [limit u32] [order u8] [modified u64 u64] [created u64 u64]
+//!                                                            range
+//!            02  flags u8  key  [value]  [lease u64]         put
+//!            03  flags u8  keys  [limit u32]                 delete
+//!            04  key  by i64                                 increment
+//!            05  prefix  value  lease u64                    put sequential
+//!            06  compares  operations  operations            if, then, else: three lists
+//!            07  lease u64  ttl u64                          grant a lease
+//!            08  list of u64                                 refresh leases
+//!            09  lease u64                                   revoke a lease
+//!            0a  lease u64  keys u8                          show a lease
+//!            0b  from u64                                    list leases
+//!            0c  revision u64                                compact
+//!            0d  revision u64                                raise the revision
+//!            0e                                              allow rewrites
+//!            0f  member u64  kind u8  active u8              raise or clear an alarm
+//! keys       00 key | 01 from to | 02 from
+//! compare    keys  relation u8  target u8  (value | u64)
+//! ```
+//! Keys, values and lists are encoded as a length (u32) and that many bytes. Integers are little-endian. `flags` say
+//! which optional fields follow.
+
+use super::{Attach, Compare, Keys, Part, Put, Range, arguments::flags};
+use crate::codec::{Cursor, Item, List, push_bytes, push_numbers, push_words};
+use alloc::vec::Vec;
+use iosdb_core::{
+    ids::{LeaseId, Revision},
+    message::Alarm,
+    time::Span,
+};
+
+/// An operation of a request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Operation<'a> {
+    Range(Range<'a>),
+    Put(Put<'a>),
+    /// Deletes keys that exist.
+    Delete {
+        keys: Keys<'a>,
+        /// Maximum number of keys to delete, the first ones in order.
+        limit: u32,
+        /// Return the deleted entries.
+        previous: bool,
+    },
+    /// Adds to a value that is a decimal number of 64 bits with a sign. An absent key counts as 0.
+    Increment {
+        key: &'a [u8],
+        by: i64,
+    },
+    /// Creates a unique key: the prefix, the revision in 16 hexadecimal digits, and the number of the operation in 4.
+    PutSequential {
+        prefix: &'a [u8],
+        value: &'a [u8],
+        lease: LeaseId,
+    },
+    /// Executes `then` if all compares hold, `otherwise` if not. All compares of a request are evaluated on the state
+    /// before it.
+    If {
+        compares: List<'a, Compare<'a>>,
+        then: List<'a, Operation<'a>>,
+        otherwise: List<'a, Operation<'a>>,
+    },
+    /// Creates a lease. With [`LeaseId::NONE`] the store chooses the id.
+    Grant {
+        lease: LeaseId,
+        ttl: Span,
+    },
+    /// Starts the time of these leases again.
+    Refresh {
+        leases: List<'a, LeaseId>,
+    },
+    /// Ends a lease and deletes its keys.
+    Revoke {
+        lease: LeaseId,
+    },
+    /// Returns a lease's time to live, the rest of it, and its keys if `keys` is set.
+    ShowLease {
+        lease: LeaseId,
+        keys: bool,
+    },
+    /// Returns the ids of all leases from this one on.
+    Leases {
+        from: LeaseId,
+    },
+    /// Forgets changes before this revision. Older states can no longer be read or watched.
+    Compact {
+        revision: Revision,
+    },
+    /// Lets the next change get a revision above this one. Used to continue the revisions of another store.
+    Raise {
+        revision: Revision,
+    },
+    /// Lets the operations after it change a key that this request has changed already. Each change is an event. Etcd
+    /// accepts some transactions that put and delete the same key.
+    AllowRewrites,
+    /// Raises or clears an alarm. The revision stays.
+    Alarm {
+        alarm: Alarm,
+        is_active: bool,
+    },
+}
+
+impl<'a> Operation<'a> {
+    pub const fn get(key: &'a [u8]) -> Self {
+        Operation::Range(Range::new(Keys::One(key)))
+    }
+
+    pub const fn put(key: &'a [u8], value: &'a [u8]) -> Self {
+        Operation::put_with_lease(key, value, LeaseId::NONE)
+    }
+
+    /// Writes a key that is deleted when the lease ends.
+    pub const fn put_with_lease(key: &'a [u8], value: &'a [u8], lease: LeaseId) -> Self {
+        Operation::Put(Put { key, value: Some(value), lease: Attach::To(lease), previous: false })
+    }
+
+    pub const fn delete(key: &'a [u8]) -> Self {
+        Operation::Delete { keys: Keys::One(key), limit: u32::MAX, previous: false }
+    }
+
+    /// The number of keys.
+    pub const fn count(keys: Keys<'a>) -> Self {
+        Operation::Range(Range { part: Part::Count, ..Range::new(keys) })
+    }
+
+    /// Whether it can change the store.
+    pub fn writes(&self) -> bool {
+        match self {
+            Operation::Range(_) | Operation::ShowLease { .. } | Operation::Leases { .. } => false,
+            Operation::If { then, otherwise, .. } => {
+                [then, otherwise].iter().any(|list| list.into_iter().flatten().any(|operation| operation.writes()))
+            }
+            _ => true,
+        }
+    }
+
+    /// Its name, for error messages.
+    pub fn name(&self) -> &'static str {
+        match self {
+            Operation::Range(_) => "range",
+            Operation::Put(_) => "put",
+            Operation::Delete { .. } => "delete",
+            Operation::Increment { .. } => "increment",
+            Operation::PutSequential { .. } => "sequential put",
+            Operation::If { .. } => "transaction",
+            Operation::Grant { .. } => "lease grant",
+            Operation::Refresh { .. } => "lease refresh",
+            Operation::Revoke { .. } => "lease revocation",
+            Operation::ShowLease { .. } => "lease query",
+            Operation::Leases { .. } => "lease list",
+            Operation::Compact { .. } => "compaction",
+            Operation::Raise { .. } => "raise of the revision",
+            Operation::AllowRewrites => "permission to rewrite",
+            Operation::Alarm { .. } => "change of an alarm",
+        }
+    }
+
+    /// The first key that it changes or reads, if it has one.
+    pub(crate) fn key(&self) -> Option<&'a [u8]> {
+        match *self {
+            Operation::Range(Range { keys, .. }) | Operation::Delete { keys, .. } => Some(keys.longest()),
+            Operation::Put(Put { key, .. }) | Operation::Increment { key, .. } => Some(key),
+            Operation::PutSequential { prefix, .. } => Some(prefix),
+            Operation::If { then, .. } => then.into_iter().next()??.key(),
+            _ => None,
+        }
+    }
+
+    /// The value that it would write.
+    pub(crate) fn value(&self) -> Option<&'a [u8]> {
+        match *self {
+            Operation::Put(Put { value, .. }) => value,
+            Operation::PutSequential { value, .. } => Some(value),
+            _ => None,
+        }
+    }
+
+    /// Whether it must be the only operation of its request: it concerns the store and not its keys.
+    pub(super) fn is_alone(&self) -> bool {
+        use Operation::{Alarm, Compact, Grant, Leases, Raise, Refresh, Revoke, ShowLease};
+        matches!(
+            self,
+            Grant { .. }
+                | Refresh { .. }
+                | Revoke { .. }
+                | ShowLease { .. }
+                | Leases { .. }
+                | Compact { .. }
+                | Raise { .. }
+                | Alarm { .. }
+        )
+    }
+}
+
+const RANGE: u8 = 1;
+const PUT: u8 = 2;
+const DELETE: u8 = 3;
+const INCREMENT: u8 = 4;
+const PUT_SEQUENTIAL: u8 = 5;
+const IF: u8 = 6;
+const GRANT: u8 = 7;
+const REFRESH: u8 = 8;
+const REVOKE: u8 = 9;
+const SHOW_LEASE: u8 = 10;
+const LEASES: u8 = 11;
+const COMPACT: u8 = 12;
+const RAISE: u8 = 13;
+const ALLOW_REWRITES: u8 = 14;
+const ALARM: u8 = 15;
+
+mod delete_flags {
+    pub const LIMIT: u8 = 1;
+    pub const PREVIOUS: u8 = 2;
+    pub const ALL: u8 = 3;
+}
+
+impl<'a> Item<'a> for Operation<'a> {
+    fn encode(&self, out: &mut Vec<u8>) {
+        match *self {
+            Operation::Range(range) => {
+                out.push(RANGE);
+                range.encode(out);
+            }
+            Operation::Put(put) => {
+                out.push(PUT);
+                put.encode(out);
+            }
+            Operation::Delete { keys, limit, previous } => {
+                let is_limited = limit != u32::MAX;
+                let flags = flags([(delete_flags::LIMIT, is_limited), (delete_flags::PREVIOUS, previous)]);
+                out.extend_from_slice(&[DELETE, flags]);
+                keys.encode(out);
+                if is_limited {
+                    out.extend_from_slice(&limit.to_le_bytes());
+                }
+            }
+            Operation::Increment { key, by } => {
+                out.push(INCREMENT);
+                push_bytes(out, key);
+                out.extend_from_slice(&by.to_le_bytes());
+            }
+            Operation::PutSequential { prefix, value, lease } => {
+                out.push(PUT_SEQUENTIAL);
+                push_bytes(out, prefix);
+                push_bytes(out, value);
+                push_words(out, [lease.0]);
+            }
+            Operation::If { compares, then, otherwise } => {
+                out.push(IF);
+                push_bytes(out, compares.bytes());
+                push_bytes(out, then.bytes());
+                push_bytes(out, otherwise.bytes());
+            }
+            Operation::Grant { lease, ttl } => push_numbers(out, GRANT, [lease.0, ttl.0]),
+            Operation::Refresh { leases } => {
+                out.push(REFRESH);
+                push_bytes(out, leases.bytes());
+            }
+            Operation::Revoke { lease } => push_numbers(out, REVOKE, [lease.0]),
+            Operation::ShowLease { lease, keys } => {
+                push_numbers(out, SHOW_LEASE, [lease.0]);
+                out.push(u8::from(keys));
+            }
+            Operation::Leases { from } => push_numbers(out, LEASES, [from.0]),
+            Operation::Compact { revision } => push_numbers(out, COMPACT, [revision.0]),
+            Operation::Raise { revision } => push_numbers(out, RAISE, [revision.0]),
+            Operation::AllowRewrites => out.push(ALLOW_REWRITES),
+            Operation::Alarm { alarm, is_active } => {
+                out.push(ALARM);
+                alarm.encode(out);
+                out.push(u8::from(is_active));
+            }
+        }
+    }
+
+    #[inline]
+    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
+        Some(match from.u8()? {
+            RANGE => Operation::Range(Range::decode(from)?),
+            PUT => Operation::Put(Put::decode(from)?),
+            DELETE => {
+                let flags = from.u8().filter(|flags| flags & !delete_flags::ALL == 0)?;
+                let keys = Keys::decode(from)?;
+                let limit = if flags & delete_flags::LIMIT != 0 { from.u32()? } else { u32::MAX };
+                Operation::Delete { keys, limit, previous: flags & delete_flags::PREVIOUS != 0 }
+            }
+            INCREMENT => Operation::Increment { key: from.bytes()?, by: from.u64()?.cast_signed() },
+            PUT_SEQUENTIAL => {
+                Operation::PutSequential { prefix: from.bytes()?, value: from.bytes()?, lease: LeaseId(from.u64()?) }
+            }
+            IF => Operation::If {
+                compares: List::new(from.bytes()?),
+                then: List::new(from.bytes()?),
+                otherwise: List::new(from.bytes()?),
+            },
+            GRANT => Operation::Grant { lease: LeaseId(from.u64()?), ttl: Span(from.u64()?) },
+            REFRESH => Operation::Refresh { leases: List::new(from.bytes()?) },
+            REVOKE => Operation::Revoke { lease: LeaseId(from.u64()?) },
+            SHOW_LEASE => Operation::ShowLease { lease: LeaseId(from.u64()?), keys: from.flag()? },
+            LEASES => Operation::Leases { from: LeaseId(from.u64()?) },
+            COMPACT => Operation::Compact { revision: Revision(from.u64()?) },
+            RAISE => Operation::Raise { revision: Revision(from.u64()?) },
+            ALLOW_REWRITES => Operation::AllowRewrites,
+            ALARM => Operation::Alarm { alarm: Alarm::decode(from)?, is_active: from.flag()? },
+            _ => return None,
+        })
+    }
+}
+
+/// Whether a request only refreshes leases.
+#[inline]
+pub fn is_refresh(request: &[u8]) -> bool {
+    let refreshes = |operation| matches!(operation, Some(Operation::Refresh { .. }));
+    request.first() == Some(&REFRESH) && List::new(request).into_iter().all(refreshes)
+}

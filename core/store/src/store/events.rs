@@ -1,0 +1,73 @@
+//! The events of a watch, read from the history.
+
+use super::{
+    Store,
+    history::{After, Change, Position},
+};
+use crate::{Event, Marks, Pair, REPLY_MAX, Watch, codec::Item};
+use alloc::vec::Vec;
+use iosdb_core::{
+    ids::{LeaseId, Revision},
+    service::EventCursor,
+};
+
+/// Maximum number of changes that are looked at in one call.
+const CHANGES_MAX: usize = 10_000;
+
+impl Store {
+    /// The events of a watch, as [`iosdb_core::service::Service::events`] returns them.
+    pub(super) fn collect_events(
+        &self,
+        watch: &Watch<'_>,
+        from: EventCursor,
+        room: usize,
+        out: &mut Vec<u8>,
+    ) -> EventCursor {
+        let (start, mut revision) = (out.len(), from.revision);
+        assert!(revision >= self.history.compacted(), "revision {revision} is compacted");
+        let mut revision_start = start;
+        let first = Position(self.history.first_at(revision).0 + from.offset);
+        for (visited, (position, change)) in self.history.range(first..self.history.end()).enumerate() {
+            if change.revision != revision {
+                if out.len() - start >= room || visited >= CHANGES_MAX {
+                    return change.revision.into();
+                }
+                (revision, revision_start) = (change.revision, out.len());
+            } else if watch.previous && out.len() - revision_start >= room.max(REPLY_MAX) {
+                if revision_start > start {
+                    // A part of a revision travels alone, so that the client need not look into it.
+                    out.truncate(revision_start);
+                    return revision.into();
+                }
+                return EventCursor { revision, offset: position.0 - self.history.first_at(revision).0 };
+            }
+            let is_wanted = if change.deletes { !watch.no_deletes } else { !watch.no_puts };
+            if is_wanted && watch.keys.contains(change.key.as_slice()) {
+                self.event(watch, position, change).encode(out);
+            }
+        }
+        from.revision.max(self.revision.next()).into()
+    }
+
+    fn event<'s>(&'s self, watch: &Watch<'_>, position: Position, change: &'s Change) -> Event<'s> {
+        let key = change.key.as_slice();
+        let after = match self.history.after(position, change) {
+            After::Absent => None,
+            After::Replaced(entry) => Some(entry),
+            After::Current => Some(self.entries.get(key).expect("the key was not changed again")),
+        };
+        let deleted = Marks { modified: change.revision, lease: LeaseId::NONE, ..Marks::default() };
+        let mut before = change.before.as_ref().filter(|_| watch.previous);
+        if before.is_some_and(|entry| entry.marks.modified == change.revision) {
+            // The same request has written it, so no client has seen it. As in etcd, the entry before that counts.
+            let first = self.history.first_after(Revision(change.revision.0 - 1), position);
+            before = first.and_then(|first| first.before.as_ref());
+        }
+        Event {
+            revision: change.revision,
+            pair: after.map_or(Pair { key, value: b"", marks: deleted }, |entry| entry.pair(key)),
+            deleted: change.deletes,
+            previous: before.map(|entry| entry.pair(key)),
+        }
+    }
+}

@@ -1,0 +1,398 @@
+//! The state of the store, and the execution of requests.
+//!
+//! The [`history`] holds all changes since the last compaction. Reads of old revisions and watches use it.
+
+mod entries;
+mod events;
+mod execute;
+mod history;
+mod key;
+mod leases;
+mod quota;
+mod read;
+mod restore;
+mod snapshot;
+
+pub use leases::{TTL_MAX, TTL_MIN};
+pub(crate) use snapshot::{is_change, is_head};
+
+use crate::{
+    Keys, List, Marks, Operation, Pair, Watch, is_refresh,
+    reply::{self, Writer},
+    request,
+};
+use alloc::{boxed::Box, collections::BTreeSet, string::ToString, vec::Vec};
+use core::mem;
+use entries::Entries;
+use history::{History, Position};
+use iosdb_core::{
+    backup::RestoredLeases,
+    configuration::{Configuration, HISTORY_BYTES},
+    ids::{LeaseId, Revision},
+    message::{Alarm, Filled, Usage},
+    service::{Access, Applied, Captured, EventCursor, KeyRange, Objection, Service, hash_words},
+    time::Time,
+};
+use key::Key;
+use leases::Leases;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+/// Limits for client requests, in bytes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Limits {
+    /// A key, or a bound of an interval of keys.
+    pub key: usize,
+    /// A value. One over [`REPLY_MAX`](crate::REPLY_MAX) could be written but not read.
+    pub value: usize,
+    /// An encoded request with all its operations.
+    pub request: usize,
+    /// All keys, values and leases, with the memory that the store needs for each. Above this quota, requests that
+    /// add data are refused, except within a [reserve for locks](quota).
+    pub state: u64,
+}
+
+/// Values and requests may be as large as those of etcd.
+impl Default for Limits {
+    fn default() -> Self {
+        Self { key: 4 << 10, value: 3 << 19, request: 2 << 20, state: u64::MAX }
+    }
+}
+
+/// Bytes that the store needs for an entry besides its key and value.
+const ENTRY_BYTES: u64 = 200;
+/// Bytes that it needs for a key's place in its lease.
+const ATTACHED_BYTES: u64 = 50;
+/// Two kinds of alarms for each of 64 members.
+const ALARMS_MAX: usize = 128;
+
+/// The key-value store.
+///
+/// - `revision` never decreases. Every retained change has a revision of at most that.
+/// - `sum` is the sum of the entries' hashes, `bytes` that of their weights.
+/// - A key is attached to a lease in `leases` exactly if its entry names that lease.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Store {
+    limits: Limits,
+    /// The history is compacted above this size. All members have the same setting.
+    history_bytes: u64,
+    revision: Revision,
+    /// Log time of the last batch.
+    log_time: Time,
+    entries: Entries,
+    history: History,
+    leases: Leases,
+    sum: u64,
+    bytes: u64,
+    /// The part of `bytes` that counts against the [reserve](quota).
+    reserved_bytes: u64,
+    /// The alarms that operators have raised, at most [`ALARMS_MAX`].
+    alarms: BTreeSet<Alarm>,
+    /// The snapshot in progress.
+    taking: Option<snapshot::Taking>,
+}
+
+/// The value of a key, and what else is known of it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+struct Entry {
+    value: Box<[u8]>,
+    marks: Marks,
+    /// The change that wrote it.
+    change: Position,
+    /// Hash of the key and the whole entry.
+    hash: u64,
+}
+
+impl Entry {
+    fn new(key_hash: u64, value: Box<[u8]>, marks: Marks, change: Position) -> Self {
+        let Marks { created, modified, version, lease } = marks;
+        let words = hash_words([key_hash, created.0, modified.0, version, lease.0, change.0]);
+        let hash = xxh3_64_with_seed(&value, words);
+        Self { value, marks, change, hash }
+    }
+
+    fn weight(&self, key: &Key) -> u64 {
+        let attached = if self.marks.lease == LeaseId::NONE { 0 } else { ATTACHED_BYTES };
+        ENTRY_BYTES + attached + (key.as_slice().len() + self.value.len()) as u64
+    }
+
+    fn pair<'a>(&'a self, key: &'a [u8]) -> Pair<'a> {
+        Pair { key, value: &self.value, marks: self.marks }
+    }
+}
+
+impl Default for Store {
+    fn default() -> Self {
+        Self::new(Limits::default())
+    }
+}
+
+impl Store {
+    /// An empty store.
+    pub fn new(limits: Limits) -> Self {
+        Self {
+            limits,
+            history_bytes: HISTORY_BYTES,
+            revision: Revision(1),
+            log_time: Time::ZERO,
+            entries: Entries::default(),
+            history: History::default(),
+            leases: Leases::default(),
+            sum: 0,
+            bytes: 0,
+            reserved_bytes: 0,
+            alarms: BTreeSet::new(),
+            taking: None,
+        }
+    }
+
+    /// Number of keys.
+    pub fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Memory of keys, values and leases, approximately.
+    pub fn bytes(&self) -> u64 {
+        self.bytes + self.leases.bytes()
+    }
+
+    /// A key with its value.
+    pub fn get(&self, key: &[u8]) -> Option<(&[u8], Marks)> {
+        self.entries.get(key).map(|entry| (&*entry.value, entry.marks))
+    }
+
+    /// All keys in order.
+    pub fn iter(&self) -> impl Iterator<Item = Pair<'_>> {
+        self.entries.range(core::ops::Bound::Unbounded).map(|(key, entry)| entry.pair(key.as_slice()))
+    }
+
+    // ---- Changes of single keys. The caller records them in the history.
+
+    /// Adds an entry for a key that must be absent.
+    fn create(&mut self, key: Key, key_hash: u64, entry: Entry) {
+        if let Some(taking) = &mut self.taking {
+            taking.entries.keep(&key, || None);
+        }
+        self.sum = self.sum.wrapping_add(entry.hash);
+        self.bytes += entry.weight(&key);
+        self.reserved_bytes += entry.reserved_weight(&key);
+        self.leases.move_key(&key, LeaseId::NONE, entry.marks.lease);
+        self.entries.insert(key, key_hash, entry);
+    }
+
+    /// Replaces the entry of a key, or creates it. Returns the entry before.
+    fn replace(&mut self, key: &Key, entry: Entry) -> Option<Entry> {
+        let key_hash = xxh3_64(key.as_slice());
+        let Some((_, found)) = self.entries.get_mut(key.as_slice(), key_hash) else {
+            self.create(key.clone(), key_hash, entry);
+            return None;
+        };
+        if let Some(taking) = &mut self.taking {
+            taking.entries.keep(key, || Some(found.clone()));
+        }
+        self.sum = self.sum.wrapping_add(entry.hash);
+        self.bytes += entry.weight(key);
+        self.reserved_bytes += entry.reserved_weight(key);
+        let lease = entry.marks.lease;
+        let before = mem::replace(found, entry);
+        self.forget(key, &before, lease);
+        Some(before)
+    }
+
+    /// Removes a key. Returns its entry.
+    fn remove(&mut self, key: &Key) -> Option<Entry> {
+        let entry = self.entries.remove(key)?;
+        if let Some(taking) = &mut self.taking {
+            taking.entries.keep(key, || Some(entry.clone()));
+        }
+        self.forget(key, &entry, LeaseId::NONE);
+        Some(entry)
+    }
+
+    /// Takes an entry that is no longer current out of all sums, and moves its key to another lease.
+    fn forget(&mut self, key: &Key, before: &Entry, lease: LeaseId) {
+        self.sum = self.sum.wrapping_sub(before.hash);
+        self.bytes -= before.weight(key);
+        self.reserved_bytes -= before.reserved_weight(key);
+        self.leases.move_key(key, before.marks.lease, lease);
+    }
+
+    #[cfg(test)]
+    fn fingerprint_from_scratch(&self) -> u64 {
+        let hashes = self.entries.range(core::ops::Bound::Unbounded).map(|(key, entry)| {
+            assert!(entry.marks.lease == LeaseId::NONE || self.leases.keys(entry.marks.lease).any(|held| held == key));
+            Entry::new(xxh3_64(key.as_slice()), entry.value.clone(), entry.marks, entry.change).hash
+        });
+        Self { sum: hashes.fold(0, u64::wrapping_add), ..self.clone() }.fingerprint()
+    }
+}
+
+impl Service for Store {
+    fn configure(&mut self, configuration: &Configuration) {
+        self.history_bytes = configuration.history_bytes();
+    }
+
+    fn revision(&self) -> Revision {
+        self.revision
+    }
+
+    fn advance(&mut self, at: &Applied) {
+        self.log_time = at.log_time;
+        self.end_leases();
+    }
+
+    fn next_expiry(&self) -> Option<Time> {
+        // Leases that are over may wait for the next batch, because one batch ends only some of them.
+        self.leases.next_end().map(|end| end.max(self.log_time))
+    }
+
+    fn apply(&mut self, at: &Applied, request: &[u8], reply: &mut Vec<u8>) {
+        self.execute(at, request, reply);
+    }
+
+    fn anticipate<'r>(&self, requests: impl Iterator<Item = &'r [u8]>) {
+        let first = |request| List::<Operation<'_>>::new(request).into_iter().next()??.key();
+        self.entries.anticipate(requests.filter_map(first), |entry| self.history.anticipate(entry.change));
+    }
+
+    fn abridge(&self, reply: &[u8], brief: &mut Vec<u8>) {
+        reply::abridge(reply, brief);
+    }
+
+    fn query(&self, request: &[u8], reply: &mut Vec<u8>) {
+        let mut writer = Writer::new(reply);
+        if let Err(problem) = self.read_all(List::new(request), &mut writer) {
+            writer.refuse(&problem);
+        }
+    }
+
+    fn check(&self, access: Access, request: &[u8]) -> Result<(), Objection> {
+        within(self.limits.request, request)?;
+        let needed = request::check(request).map_err(|bad| Objection::Invalid(bad.to_string()))?;
+        if access == Access::Read && needed == Access::Write {
+            return Err(Objection::Invalid("a read cannot write".to_string()));
+        }
+        self.check_sizes(List::new(request))?;
+        self.check_alarms(List::new(request))?;
+        self.check_quota(List::new(request))
+    }
+
+    fn is_urgent(&self, request: &[u8]) -> bool {
+        is_refresh(request)
+    }
+
+    fn watched_keys(&self, watch: &[u8]) -> Result<KeyRange, Objection> {
+        let Some(Watch { keys, .. }) = Watch::from_bytes(watch) else {
+            return Err(Objection::Invalid("the bytes are not a watch of the store".to_string()));
+        };
+        within(self.limits.key, keys.longest())?;
+        let end = match keys {
+            Keys::One(key) => Some([key, b"\0"].concat()),
+            Keys::Between(_, end) => Some(end.to_vec()),
+            Keys::From(_) => None,
+        };
+        Ok(KeyRange { first: keys.first().to_vec(), end })
+    }
+
+    fn is_stale_watch(&self, watch: &[u8]) -> bool {
+        Watch::from_bytes(watch).is_some_and(|watch| watch.stale)
+    }
+
+    fn size(&self) -> u64 {
+        self.bytes()
+    }
+
+    fn history_size(&self) -> u64 {
+        self.history.bytes()
+    }
+
+    fn usage(&self) -> Usage {
+        let quota = if self.limits.state == u64::MAX { 0 } else { self.limits.state };
+        Usage {
+            state: Filled { used: self.bytes(), limit: quota },
+            history: Filled { used: self.history.bytes(), limit: self.history_bytes },
+            keys: self.len() as u64,
+            leases: self.leases.count() as u64,
+            alarms: self.alarms.iter().copied().collect(),
+        }
+    }
+
+    fn oldest(&self) -> Revision {
+        self.history.compacted()
+    }
+
+    fn changes_after(&self, revision: Revision, see: &mut dyn FnMut(Revision, &[u8])) {
+        for (_, change) in self.history.range(self.history.first_at(revision.next())..self.history.end()) {
+            see(change.revision, change.key.as_slice());
+        }
+    }
+
+    fn events(&self, watch: &[u8], from: EventCursor, room: usize, events: &mut Vec<u8>) -> EventCursor {
+        let watch = Watch::from_bytes(watch).expect("the keys of this watch were asked for before");
+        self.collect_events(&watch, from, room, events)
+    }
+
+    fn fingerprint(&self) -> u64 {
+        let (history, leases) = (self.history.fingerprint(), self.leases.fingerprint());
+        let state = hash_words([self.sum, history, leases, self.log_time.0]);
+        self.alarms.iter().fold(state, |hash, alarm| hash_words([hash, alarm.member, alarm.kind as u64]))
+    }
+
+    fn snapshot_begin(&mut self) {
+        self.begin_snapshot();
+    }
+
+    fn snapshot_next(&mut self, part: &mut Vec<u8>) -> Captured {
+        self.next_part(part)
+    }
+
+    fn snapshot_end(&mut self) {
+        self.end_snapshot();
+    }
+
+    fn blank(&self) -> Self {
+        Self { history_bytes: self.history_bytes, ..Self::new(self.limits) }
+    }
+
+    fn restore(&mut self, part: &[u8]) -> bool {
+        self.restore_part(part).is_some()
+    }
+
+    fn prepare_restore(&mut self, leases: RestoredLeases) -> u64 {
+        self.forget_old_cluster(leases)
+    }
+
+    fn start_restored(&mut self, first: u64) {
+        self.continue_at(first);
+    }
+}
+
+impl Store {
+    fn check_sizes(&self, operations: List<'_, Operation<'_>>) -> Result<(), Objection> {
+        for operation in operations.items() {
+            within(self.limits.key, operation.key().unwrap_or_default())?;
+            within(self.limits.value, operation.value().unwrap_or_default())?;
+            if let Operation::If { compares, then, otherwise } = operation {
+                for compare in compares.items() {
+                    within(self.limits.key, compare.keys.longest())?;
+                }
+                self.check_sizes(then)?;
+                self.check_sizes(otherwise)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn within(limit: usize, part: &[u8]) -> Result<(), Objection> {
+    if part.len() > limit {
+        return Err(Objection::TooLarge { limit: limit as u64, actual: part.len() as u64 });
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests;
