@@ -109,14 +109,12 @@ enum Written<'a> {
 
 fn collect_writes<'a>(operation: &Operation<'a>, writes: &mut Vec<Written<'a>>) {
     match *operation {
-        Operation::Put(Put { key, .. }) | Operation::Increment { key, .. } => writes.push(Written::Put(key)),
         Operation::Delete { keys, .. } => writes.push(Written::Deleted(keys)),
         Operation::If { then, otherwise, .. } => {
             let both = then.into_iter().chain(otherwise);
             both.flatten().for_each(|operation| collect_writes(&operation, writes));
         }
-        // The keys of sequential puts are new. All other operations write no key, or stand alone.
-        _ => {}
+        _ => writes.extend(operation.written_key().map(Written::Put)),
     }
 }
 

@@ -163,14 +163,31 @@ impl<'a> Operation<'a> {
     pub(crate) fn key(&self) -> Option<&'a [u8]> {
         match *self {
             Operation::Range(Range { keys, .. }) | Operation::Delete { keys, .. } => Some(keys.longest()),
-            Operation::Put(Put { key, .. }) | Operation::Increment { key, .. } => Some(key),
             Operation::PutSequential { prefix, .. } => Some(prefix),
             Operation::If { then, .. } => then.into_iter().next()??.key(),
-            _ => None,
+            _ => self.written_key(),
         }
     }
 
-    /// The value that it would write.
+    /// The key that it writes, and creates if need be. The quota, alarms and size limits know a write by this and by
+    /// [`Operation::value`]. There is no wildcard, so that the author of a new operation has to decide.
+    #[inline]
+    pub(crate) fn written_key(&self) -> Option<&'a [u8]> {
+        use Operation::{
+            Alarm, AllowRewrites, Compact, Delete, Grant, If, Increment, Leases, Put, PutSequential, Raise, Range,
+            Refresh, Revoke, ShowLease,
+        };
+        match *self {
+            Put(put) => Some(put.key),
+            Increment { key, .. } => Some(key),
+            // The key of a sequential put is new, and is chosen when it is executed.
+            Range(_) | Delete { .. } | PutSequential { .. } | If { .. } | AllowRewrites => None,
+            Grant { .. } | Refresh { .. } | Revoke { .. } | ShowLease { .. } | Leases { .. } => None,
+            Compact { .. } | Raise { .. } | Alarm { .. } => None,
+        }
+    }
+
+    /// The value that it would write, or the bytes that it would add to a value.
     pub(crate) fn value(&self) -> Option<&'a [u8]> {
         match *self {
             Operation::Put(Put { value, .. }) => value,

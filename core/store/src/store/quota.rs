@@ -81,7 +81,7 @@ impl Store {
                 Operation::PutSequential { prefix, value, lease } => {
                     growth.create(prefix.len() + value.len(), lease != LeaseId::NONE);
                 }
-                Operation::Increment { key, .. } if self.entries.get(key).is_none() => growth.create(key.len(), false),
+                Operation::Put(Put { value: None, .. }) => {}
                 Operation::Grant { .. } => growth.reserved += LEASE_BYTES,
                 Operation::Delete { keys, limit, .. } => {
                     let deleted = self.entries_at(keys, Revision(u64::MAX)).take(DELETED_KEYS_MAX.min(limit as usize));
@@ -95,7 +95,13 @@ impl Store {
                         }
                     }
                 }
-                _ => {}
+                other => {
+                    let length = other.value().map_or(0, <[u8]>::len);
+                    match other.written_key() {
+                        Some(key) if self.entries.get(key).is_none() => growth.create(key.len() + length, false),
+                        _ => growth.added += length as u64,
+                    }
+                }
             }
         }
     }
@@ -130,10 +136,8 @@ impl Growth {
 fn forbids(kind: AlarmKind, operations: List<'_, Operation<'_>>) -> bool {
     operations.items().any(|operation| match operation {
         Operation::If { then, otherwise, .. } => forbids(kind, then) || forbids(kind, otherwise),
-        Operation::Put(_) | Operation::PutSequential { .. } | Operation::Increment { .. } | Operation::Grant { .. } => {
-            true
-        }
+        Operation::PutSequential { .. } | Operation::Grant { .. } => true,
         Operation::Alarm { .. } | Operation::Refresh { .. } => false,
-        other => kind == AlarmKind::Corrupt && other.writes(),
+        other => other.written_key().is_some() || kind == AlarmKind::Corrupt && other.writes(),
     })
 }
