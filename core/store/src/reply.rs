@@ -14,7 +14,7 @@
 //!          08  ttl u64 *                                       leases refreshed; 0 for those that do not exist
 //!          09  lease u64  ttl u64  left u64  key*              a lease
 //!          0a  more u8  lease u64 *                            ids of leases
-//!          0b                                                  done, with nothing to tell
+//!          0b                                                  done, without a result
 //! entry    key  value  created u64  modified u64  version u64  lease u64
 //! ```
 //! A list has a length (u32) in bytes before it.
@@ -196,8 +196,8 @@ pub enum Problem {
     Compacted(Revision),
     /// The revision is in the future. This is the current one.
     Future(Revision),
-    /// The request visits too many keys, its result does not fit into a reply, or it deletes more than a watch can be
-    /// told at once.
+    /// The request visits too many keys, its result does not fit into a reply, or it deletes more than fits into one
+    /// message of a watch.
     TooLarge,
 }
 

@@ -7,7 +7,7 @@
 //! ```text
 //!          sequence <= mark              mark < sequence <= mark + 64          beyond
 //!   ------------------------------|------------------------------------|------------------
-//!    Stale: the client said that   new: execute, keep the reply         OutOfWindow
+//!    Stale: the client acked that  new: execute, keep the reply         OutOfWindow
 //!    it needs no answer            seen: return the kept reply
 //!                                ^
 //!                                mark: the highest `acked` received; it never decreases

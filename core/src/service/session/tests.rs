@@ -242,7 +242,7 @@ fn no_session_is_aged_by_a_leader_that_had_not_seen_its_beginning() {
 }
 
 #[test]
-fn a_refused_request_is_a_sign_of_life_too() {
+fn a_refused_request_keeps_its_session_alive() {
     let mut log = Log::new(1);
     let (stale, beyond) = (log.request(0, 0, 0), log.request(0, 1000, 0));
     log.apply(60, &[stale]);

@@ -3,8 +3,8 @@
 use super::{
     Fence, Recipe, RecipeInput, RecipeOutput, Report, Target,
     lease::LeaseKeeper,
-    place::{Obstacle, PERMITS_MAX, Place},
     requests::Turn,
+    waiter::{PERMITS_MAX, WaitError, Waiter},
 };
 use alloc::{string::String, vec::Vec};
 use iosdb_core::{
@@ -28,7 +28,7 @@ pub struct Holding {
     pub lease: LeaseId,
     /// `None` if only a lease is claimed.
     pub fence: Option<Fence>,
-    /// The application must stop at this time, unless it is told a later one.
+    /// The application must stop at this time, unless it gets a later one.
     pub until: Time,
 }
 
@@ -50,7 +50,7 @@ pub enum End {
 #[derive(Clone, Debug)]
 pub struct Claim {
     lease: LeaseKeeper,
-    place: Option<Place>,
+    waiter: Option<Waiter>,
     give_up: Time,
     /// The last report about its state.
     reported: Option<Report>,
@@ -67,7 +67,7 @@ impl Claim {
         assert!((1..=PERMITS_MAX).contains(&permits), "a semaphore has from 1 to {PERMITS_MAX} permits, not {permits}");
         Self {
             lease: LeaseKeeper::new(options.ttl, seed),
-            place: options.target.map(Place::new),
+            waiter: options.target.map(Waiter::new),
             give_up: options.give_up,
             reported: None,
             is_finished: false,
@@ -91,8 +91,8 @@ impl Claim {
             return;
         }
         self.report(turn, Report::Ended(end));
-        if let Some(place) = &mut self.place {
-            place.leave(turn);
+        if let Some(waiter) = &mut self.waiter {
+            waiter.leave(turn);
         }
         self.lease.revoke(turn.now);
     }
@@ -105,21 +105,21 @@ impl Claim {
     }
 
     fn process(&mut self, turn: &mut Turn, input: RecipeInput) {
-        match (input, &mut self.place) {
-            (RecipeInput::Outcome { request, outcome }, place) => {
-                let mut result = self.lease.complete(turn, request, &outcome).map_err(Obstacle::Failure);
-                if let Some(place) = place {
-                    result = result.and_then(|()| place.complete(turn, request, &outcome));
+        match (input, &mut self.waiter) {
+            (RecipeInput::Outcome { request, outcome }, waiter) => {
+                let mut result = self.lease.complete(turn, request, &outcome).map_err(WaitError::Fatal);
+                if let Some(waiter) = waiter {
+                    result = result.and_then(|()| waiter.complete(turn, request, &outcome));
                 }
                 match result {
                     Ok(()) => {}
-                    Err(Obstacle::LeaseEnded) => self.lease.replace(),
-                    Err(Obstacle::Failure(why)) => self.end(turn, End::Failed(why)),
+                    Err(WaitError::LeaseEnded) => self.lease.replace(),
+                    Err(WaitError::Fatal(why)) => self.end(turn, End::Failed(why)),
                 }
             }
-            (RecipeInput::Events { watch, payload }, Some(place)) => place.deleted(watch, &payload),
-            (RecipeInput::WatchEnded { watch }, Some(place)) => place.watch_ended(watch),
-            (RecipeInput::Proclaim { value }, Some(place)) => place.set_value(value),
+            (RecipeInput::Events { watch, payload }, Some(waiter)) => waiter.deleted(watch, &payload),
+            (RecipeInput::WatchEnded { watch }, Some(waiter)) => waiter.watch_ended(watch),
+            (RecipeInput::Proclaim { value }, Some(waiter)) => waiter.set_value(value),
             (RecipeInput::Release, _) => self.end(turn, End::Released),
             _ => {}
         }
@@ -128,31 +128,33 @@ impl Claim {
     /// Sends requests that are due, and reports changes.
     fn advance(&mut self, turn: &mut Turn) {
         let lease = self.lease.lease();
-        if let Some(place) = &mut self.place {
-            place.set_lease(turn, lease);
+        if let Some(waiter) = &mut self.waiter {
+            waiter.set_lease(turn, lease);
         }
-        let fence = self.place.as_ref().and_then(Place::fence).cloned();
-        let has_turn = self.place.is_none() || fence.is_some();
+        let fence = self.waiter.as_ref().and_then(Waiter::fence).cloned();
+        let has_turn = self.waiter.is_none() || fence.is_some();
         let until = self.lease.until();
         let now_held = lease.filter(|_| has_turn && turn.now < until).map(|lease| Holding { lease, fence, until });
         match (self.holding(), now_held) {
             (Some(before), Some(now)) if (before.lease, &before.fence) != (now.lease, &now.fence) => {
                 self.end(turn, End::Lost);
             }
-            (_, Some(holding)) if self.lease.doubtful_at() <= turn.now => self.report(turn, Report::InDoubt(holding)),
+            (_, Some(holding)) if self.lease.unconfirmed_at() <= turn.now => {
+                self.report(turn, Report::InDoubt(holding))
+            }
             (_, Some(holding)) => self.report(turn, Report::Held(holding)),
             (Some(_), None) => self.end(turn, End::Lost),
             (None, None) if self.give_up <= turn.now => self.end(turn, End::GivenUp),
             (None, None) => {
-                if let Some(behind) = self.place.as_ref().and_then(Place::behind).cloned() {
+                if let Some(behind) = self.waiter.as_ref().and_then(Waiter::behind).cloned() {
                     self.report(turn, Report::Waiting { behind });
                 }
             }
         }
         if !self.has_ended()
-            && let Some(place) = &mut self.place
+            && let Some(waiter) = &mut self.waiter
         {
-            place.tend(turn);
+            waiter.send_due(turn);
         }
     }
 }
@@ -168,7 +170,7 @@ impl Recipe for Claim {
         if !self.has_ended() {
             self.advance(turn);
         }
-        self.lease.tend(turn);
+        self.lease.send_due(turn);
         if self.lease.is_over() && !self.is_finished {
             self.is_finished = true;
             turn.out.push(RecipeOutput::Finished);
@@ -178,11 +180,11 @@ impl Recipe for Claim {
     fn deadline(&self) -> Option<Time> {
         let change = match &self.reported {
             Some(Report::Ended(_)) => return self.lease.deadline(),
-            Some(Report::Held(holding)) => holding.until.min(self.lease.doubtful_at()),
+            Some(Report::Held(holding)) => holding.until.min(self.lease.unconfirmed_at()),
             Some(Report::InDoubt(holding)) => holding.until,
             _ => self.give_up,
         };
-        let place = self.place.as_ref().and_then(Place::deadline);
-        [self.lease.deadline(), place, Some(change)].into_iter().flatten().min().filter(|time| *time != Time::NEVER)
+        let waiter = self.waiter.as_ref().and_then(Waiter::deadline);
+        [self.lease.deadline(), waiter, Some(change)].into_iter().flatten().min().filter(|time| *time != Time::NEVER)
     }
 }

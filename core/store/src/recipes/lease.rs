@@ -59,8 +59,8 @@ impl LeaseKeeper {
         self.until
     }
 
-    /// When the lease becomes doubtful unless an answer arrives.
-    pub fn doubtful_at(&self) -> Time {
+    /// When the lease counts as unconfirmed unless an answer arrives.
+    pub fn unconfirmed_at(&self) -> Time {
         self.unanswered.map_or(Time::NEVER, |sent| sent + self.third())
     }
 
@@ -68,7 +68,7 @@ impl LeaseKeeper {
         self.stage == Stage::Over
     }
 
-    /// When [`LeaseKeeper::tend`] has something to do, unless it waits for an outcome.
+    /// When [`LeaseKeeper::send_due`] has something to do, unless it waits for an outcome.
     pub fn deadline(&self) -> Option<Time> {
         self.requests.free_at().filter(|_| !self.is_over())
     }
@@ -95,13 +95,13 @@ impl LeaseKeeper {
     }
 
     /// Sends the next request if it is due.
-    pub fn tend(&mut self, turn: &mut Turn) {
+    pub fn send_due(&mut self, turn: &mut Turn) {
         if !self.requests.is_free(turn.now) {
             return;
         }
         let (lease, ttl) = (self.lease, self.ttl);
         let leases = encode_list(&[lease]);
-        let (operation, patience) = match self.stage {
+        let (operation, timeout) = match self.stage {
             Stage::Grant => (Operation::Grant { lease, ttl }, self.third()),
             Stage::Refresh => {
                 self.unanswered.get_or_insert(turn.now);
@@ -110,7 +110,7 @@ impl LeaseKeeper {
             Stage::Revoke(until) if turn.now < until => (Operation::Revoke { lease }, until.since(turn.now)),
             Stage::Revoke(_) | Stage::Over => return self.stage = Stage::Over,
         };
-        self.requests.submit(turn, Ask::Write, Bytes::from(encode_list(&[operation])), patience);
+        self.requests.submit(turn, Ask::Write, Bytes::from(encode_list(&[operation])), timeout);
     }
 
     /// Processes an outcome, if it is that of the pending request. An error means that no lease can be obtained.
@@ -133,7 +133,7 @@ impl LeaseKeeper {
             },
             (Stage::Refresh, Answer::Failed { .. }) => {}
             (_, Answer::Refused(problem)) => return Err(problem.to_string()),
-            (_, Answer::Hopeless(why)) => return Err(why),
+            (_, Answer::Fatal(why)) => return Err(why),
             (_, Answer::Done(..)) => return Err(unexpected()),
         }
         Ok(())

@@ -1,6 +1,6 @@
 //! Recipes: leases that are kept, locks, leader election and semaphores, as state machines over the store's requests.
 //!
-//! A recipe processes one [`RecipeInput`] at a time and returns [`RecipeOutput`]s, like [`super::Client`]. It has no
+//! A recipe processes one [`RecipeInput`] at a time and returns [`RecipeOutput`]s, like a [`Client`](iosdb_core::client::Client). It has no
 //! clock, no connection and no session: a driver submits its requests to a client and opens its watches there. So the
 //! simulator, the Rust client and `ios lock` run the same code.
 //!
@@ -15,17 +15,17 @@
 //! that, so it counts on its own monotonic clock: the lease is held until 99 % of the time to live have passed since
 //! the last acknowledged refresh was *sent*. The refresh was executed later than that, so the client stops first, as
 //! long as the clocks of client and members differ by less than 1 %. The application must stop by itself at that
-//! moment. A process that is paused cannot be told, so only a write with the [`Fence`] is safe in all cases.
+//! moment. A process that is paused learns nothing, so only a write with the [`Fence`] is safe in all cases.
 
 mod claim;
 mod lease;
 mod observer;
-mod place;
+mod waiter;
 mod requests;
 
 pub use claim::{Claim, ClaimOptions, End, Holding};
 pub use observer::{Leader, Observer};
-pub use place::{Fence, PERMITS_MAX, Target};
+pub use waiter::{Fence, PERMITS_MAX, Target};
 
 use alloc::{string::String, vec::Vec};
 use bytes::Bytes;
@@ -87,13 +87,13 @@ pub enum RecipeOutput {
     EndWatch {
         watch: WatchId,
     },
-    /// News for the application.
+    /// An event for the application.
     Report(Report),
     /// The recipe needs nothing more and can be dropped. Dropping it earlier leaves a lease that ends by itself.
     Finished,
 }
 
-/// News for the application.
+/// An event for the application.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Report {
     /// Other claims are ahead in the queue. `behind` is the key just ahead of this one.

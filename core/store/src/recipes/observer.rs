@@ -5,8 +5,8 @@
 
 use super::{
     End, Fence, Recipe, RecipeInput, RecipeOutput, Report,
-    place::name_in_use,
-    requests::{Answer, PATIENCE, READ, Requests, Turn, Watcher, unexpected},
+    requests::{ATTEMPT_TIMEOUT, Answer, READ, Requests, Turn, Watcher, unexpected},
+    waiter::name_in_use,
 };
 use crate::{By, Keys, Operation, Order, Pair, Range, Watch, codec::encode_list};
 use alloc::{
@@ -81,7 +81,7 @@ impl Observer {
             }
             Answer::Done(..) => unexpected(),
             Answer::Refused(problem) => problem.to_string(),
-            Answer::Hopeless(why) => why,
+            Answer::Fatal(why) => why,
         };
         self.end(turn, End::Failed(failure));
     }
@@ -125,7 +125,7 @@ impl Recipe for Observer {
             let keys = Keys::with_prefix(&self.prefix, b"", &mut end);
             let order = Order { by: By::Created, descending: false };
             let first = Operation::Range(Range { order, limit: 1, ..Range::new(keys) });
-            self.requests.submit(turn, READ, Bytes::from(encode_list(&[first])), PATIENCE);
+            self.requests.submit(turn, READ, Bytes::from(encode_list(&[first])), ATTEMPT_TIMEOUT);
         }
     }
 

@@ -18,7 +18,7 @@ use iosdb_core::{
 /// come at the deadline of an attempt, when the client has already waited between its own attempts.
 const PAUSE: Span = Span::millis(20);
 /// How long one attempt may take.
-pub(super) const PATIENCE: Span = Span::secs(5);
+pub(super) const ATTEMPT_TIMEOUT: Span = Span::secs(5);
 
 /// The context of one step.
 pub(super) struct Turn<'a> {
@@ -72,11 +72,11 @@ impl Requests {
         self.next = Time::ZERO;
     }
 
-    /// Sends a request. This attempt ends after `patience`, but at most [`PATIENCE`].
-    pub fn submit(&mut self, turn: &mut Turn, ask: Ask, payload: Bytes, patience: Span) {
+    /// Sends a request. This attempt ends after `timeout`, but at most [`ATTEMPT_TIMEOUT`].
+    pub fn submit(&mut self, turn: &mut Turn, ask: Ask, payload: Bytes, timeout: Span) {
         self.last.0 += 2;
         self.pending = Some(turn.now);
-        let deadline = turn.now + patience.min(PATIENCE);
+        let deadline = turn.now + timeout.min(ATTEMPT_TIMEOUT);
         turn.out.push(RecipeOutput::Submit { request: self.last, ask, payload, deadline });
     }
 
@@ -152,7 +152,7 @@ pub(super) enum Answer<'a> {
         why: String,
     },
     /// A repetition would fail too.
-    Hopeless(String),
+    Fatal(String),
 }
 
 impl<'a> Answer<'a> {
@@ -163,10 +163,10 @@ impl<'a> Answer<'a> {
                 Ok(Reply::Refused(problem)) => Answer::Refused(problem),
                 // The results are lost. A repetition finds the state that the request has left.
                 Ok(Reply::Brief(brief)) => Answer::Failed { unknown: brief != Brief::Refused, why: brief.to_string() },
-                _ => Answer::Hopeless(unexpected()),
+                _ => Answer::Fatal(unexpected()),
             },
             Outcome::NotDone { why: why @ (WhyNotDone::Refused(_) | WhyNotDone::Closed) } => {
-                Answer::Hopeless(why.to_string())
+                Answer::Fatal(why.to_string())
             }
             // An endpoint of another cluster may be the only one that answers during an outage.
             Outcome::NotDone { why } => Answer::Failed { unknown: false, why: why.to_string() },

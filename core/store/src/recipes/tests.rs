@@ -46,10 +46,10 @@ impl Rig {
         self.input(self.clients.len() - 1, "starts", RecipeInput::Wake)
     }
 
-    fn input(&mut self, client: usize, said: &str, input: RecipeInput) -> &mut Self {
+    fn input(&mut self, client: usize, label: &str, input: RecipeInput) -> &mut Self {
         let mut out = Vec::new();
         self.clients[client].recipe.step(self.now, input, &mut out);
-        self.script += &format!("> {} {said}\n", name(client));
+        self.script += &format!("> {} {label}\n", name(client));
         for output in out {
             self.script += &format!("  {}\n", text(&output));
             let client = &mut self.clients[client];
@@ -127,7 +127,7 @@ impl Rig {
     /// The first request of a client ends without having been executed.
     fn not_done(&mut self, client: usize, why: WhyNotDone) -> &mut Self {
         let (request, ..) = self.clients[client].requests.remove(0);
-        self.input(client, "is told: not done", RecipeInput::Outcome { request, outcome: Outcome::NotDone { why } })
+        self.input(client, "gets: not done", RecipeInput::Outcome { request, outcome: Outcome::NotDone { why } })
     }
 
     fn refuse(&mut self, client: usize) -> &mut Self {
@@ -155,8 +155,8 @@ impl Rig {
     /// Time passes until the next deadline of a client.
     fn wake(&mut self, client: usize) -> &mut Self {
         self.now = self.clients[client].recipe.deadline().expect("it waits for a time");
-        let said = format!("wakes at {}", self.now);
-        self.input(client, &said, RecipeInput::Wake)
+        let label = format!("wakes at {}", self.now);
+        self.input(client, &label, RecipeInput::Wake)
     }
 
     fn keys(&self) -> Vec<String> {
@@ -191,7 +191,9 @@ fn text(output: &RecipeOutput) -> String {
         }
         RecipeOutput::EndWatch { .. } => "end the watch".to_string(),
         RecipeOutput::Report(Report::Held(holding)) => format!("held until {}{}", holding.until, fence(holding)),
-        RecipeOutput::Report(Report::InDoubt(holding)) => format!("in doubt until {}{}", holding.until, fence(holding)),
+        RecipeOutput::Report(Report::InDoubt(holding)) => {
+            format!("unconfirmed until {}{}", holding.until, fence(holding))
+        }
         RecipeOutput::Report(Report::Leader(Some(leader))) => {
             format!("the leader is {} with {}", quoted(&leader.fence.key), quoted(&leader.value))
         }
@@ -298,7 +300,7 @@ fn a_waiter_watches_its_predecessor_and_reads_the_queue_again_when_that_is_gone(
 }
 
 #[test]
-fn a_lease_is_in_doubt_after_a_third_without_an_answer_and_lost_at_the_stated_time() {
+fn a_lease_is_unconfirmed_after_a_third_without_an_answer_and_lost_at_the_stated_time() {
     let mut rig = Rig::new();
     rig.start(claim(None, 1)).settle(0).clear();
     rig.wake(0).answer(0).wake(0).wake(0).lose(0, false).wake(0).settle(0).check(expect![[r#"
@@ -309,7 +311,7 @@ fn a_lease_is_in_doubt_after_a_third_without_an_answer_and_lost_at_the_stated_ti
         > a wakes at 6s
           Write until 9s: refresh
         > a wakes at 9s
-          in doubt until 11910ms
+          unconfirmed until 11910ms
         > a gets no answer
           Repeating { why: "it was sent, but no answer came in time" }
           Write until 12s: refresh
@@ -468,12 +470,12 @@ fn a_semaphore_admits_as_many_as_it_has_permits() {
 
 #[test]
 fn a_claim_with_other_permits_than_the_holders_fails() {
-    for (held, asked) in [(1, 5), (5, 1), (5, 2), (2, 5)] {
+    for (held, pending) in [(1, 5), (5, 1), (5, 2), (2, 5)] {
         let mut rig = Rig::new();
         for seed in 0..3 {
             rig.start(claim(Some(Target::semaphore("pool", held)), seed)).settle(seed as usize);
         }
-        rig.clear().start(claim(Some(Target::semaphore("pool", asked)), 3)).settle(3);
+        rig.clear().start(claim(Some(Target::semaphore("pool", pending)), 3)).settle(3);
         assert!(rig.script.contains(&format!("the number of permits is {held} for the holder")), "{}", rig.script);
         assert!(!rig.script.contains("held until"), "{}", rig.script);
         assert_eq!(rig.keys().len(), 3);
@@ -558,7 +560,7 @@ fn a_leader_whose_new_value_is_refused_leads_on_with_the_value_before() {
     rig.proclaim(0, "two").refuse(0).proclaim(0, "three").settle(0).check(expect![[r#"
         > a proclaims two
           Write until 5s: if election/3384a675465206d8 has Modified(2) then put election/3384a675465206d8=two else read election/3384a675465206d8
-        > a is told: not done
+        > a gets: not done
           NotProclaimed { why: Full { limit: 1000 } }
         > a proclaims three
           Write until 5s: if election/3384a675465206d8 has Modified(2) then put election/3384a675465206d8=three else read election/3384a675465206d8
@@ -582,7 +584,7 @@ fn a_refused_value_does_not_appear_later_by_an_attempt_that_was_lost() {
               Repeating { why: "it was sent, but no answer came in time" }
             > a wakes at 20ms
               Write until 5020ms: if election/3384a675465206d8 has Modified(2) then put election/3384a675465206d8=two else read election/3384a675465206d8
-            > a is told: not done
+            > a gets: not done
               Write until 5020ms: if election/3384a675465206d8 has Modified(2) then put election/3384a675465206d8=one else read election/3384a675465206d8
         "#]]);
         rig.settle(0);
@@ -633,7 +635,7 @@ fn a_claim_survives_an_outage_in_which_only_another_cluster_answers() {
     rig.check(expect![[r#"
         > a wakes at 3s
           Write until 6s: refresh
-        > a is told: not done
+        > a gets: not done
           Repeating { why: "e3 belongs to cluster 7" }
         > a wakes at 3020ms
           Write until 6020ms: refresh
@@ -641,7 +643,7 @@ fn a_claim_survives_an_outage_in_which_only_another_cluster_answers() {
           held until 11930ms with token 2
         > b wakes at 3s
           Write until 6s: refresh
-        > b is told: not done
+        > b gets: not done
           Repeating { why: "e3 belongs to cluster 7" }
         > b wakes at 3020ms
           Write until 6020ms: refresh

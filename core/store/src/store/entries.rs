@@ -16,11 +16,11 @@ use xxhash_rust::xxh3::xxh3_64;
 const PIECE: usize = 1 << 10;
 /// Hints in one bucket: half a cache line. There are at most half as many keys for each bucket, so that few buckets are
 /// full of other keys' hints.
-const SHARE: usize = 4;
+const BUCKET_SIZE: usize = 4;
 /// The initial number of buckets. For fewer keys the map is as fast.
-const SLOTS_MIN: usize = 16;
+const BUCKETS_MIN: usize = 16;
 /// Maximum number of buckets. With more keys than they can hold, the hints cover the keys that are written often.
-const SLOTS_MAX: usize = 1 << 19;
+const BUCKETS_MAX: usize = 1 << 19;
 
 /// An ordered map from keys to entries.
 #[derive(Clone, Debug, Default)]
@@ -28,10 +28,10 @@ pub(super) struct Entries {
     /// The slot of each key's entry.
     order: BTreeMap<Key, u32>,
     /// The slots, without gaps: when an entry is removed, the last one moves into its slot.
-    places: Vec<Vec<(Key, Entry)>>,
+    slots: Vec<Vec<(Key, Entry)>>,
     /// The buckets: none, or a power of two. The low bits of a key's hash select its bucket, which keeps the hints
     /// added last.
-    hints: Vec<[Hint; SHARE]>,
+    hints: Vec<[Hint; BUCKET_SIZE]>,
 }
 
 /// The slot in which a key was last found.
@@ -39,7 +39,7 @@ pub(super) struct Entries {
 struct Hint {
     /// Another part of the key's hash, so that few slots are visited in vain.
     tag: u32,
-    place: u32,
+    slot: u32,
 }
 
 /// The part of a hash that does not select the bucket.
@@ -53,17 +53,17 @@ impl Entries {
     }
 
     pub fn get(&self, key: &[u8]) -> Option<&Entry> {
-        let place = self.hinted(key, xxh3_64(key)).or_else(|| self.search(&Key::new(key)))?;
-        Some(&self.places[place / PIECE][place % PIECE].1)
+        let slot = self.hinted(key, xxh3_64(key)).or_else(|| self.search(&Key::new(key)))?;
+        Some(&self.slots[slot / PIECE][slot % PIECE].1)
     }
 
     /// The stored key and its entry. `hash` is that of the key.
     pub fn get_mut(&mut self, key: &[u8], hash: u64) -> Option<(&Key, &mut Entry)> {
-        let place = match self.hinted(key, hash) {
-            Some(place) => place,
-            None => self.search(&Key::new(key)).inspect(|place| self.hint(hash, *place))?,
+        let slot = match self.hinted(key, hash) {
+            Some(slot) => slot,
+            None => self.search(&Key::new(key)).inspect(|slot| self.hint(hash, *slot))?,
         };
-        let (key, entry) = &mut self.places[place / PIECE][place % PIECE];
+        let (key, entry) = &mut self.slots[slot / PIECE][slot % PIECE];
         Some((key, entry))
     }
 
@@ -74,8 +74,8 @@ impl Entries {
         let mut hashes = [0; ANTICIPATED_MAX];
         let count = hashes.iter_mut().zip(keys).map(|(hash, key)| *hash = xxh3_64(key)).count();
         let hashes = hashes[..count].iter();
-        let hints = hashes.clone().filter_map(|hash| self.hints.get(self.slot(*hash)));
-        hint::black_box(hints.fold(0, |seen, hints| seen ^ hints[0].place));
+        let hints = hashes.clone().filter_map(|hash| self.hints.get(self.bucket(*hash)));
+        hint::black_box(hints.fold(0, |seen, hints| seen ^ hints[0].slot));
         let entries = hashes.filter_map(|hash| Some(&self.at(self.hints_of(*hash).next()?)?.1));
         hint::black_box(entries.clone().fold(0, |seen, entry| seen ^ entry.hash));
         let value = |entry: &Entry| u32::from(entry.value.first().copied().unwrap_or(0));
@@ -84,38 +84,38 @@ impl Entries {
 
     /// Adds an entry for a key that must be absent. `hash` is that of the key.
     pub fn insert(&mut self, key: Key, hash: u64, entry: Entry) {
-        let place = self.len();
-        if place >= self.hints.len().max(SLOTS_MIN) * SHARE / 2 && self.hints.len() < SLOTS_MAX {
+        let slot = self.len();
+        if slot >= self.hints.len().max(BUCKETS_MIN) * BUCKET_SIZE / 2 && self.hints.len() < BUCKETS_MAX {
             self.more_hints();
         }
-        self.hint(hash, place);
-        let before = self.order.insert(key.clone(), place as u32);
+        self.hint(hash, slot);
+        let before = self.order.insert(key.clone(), slot as u32);
         assert!(before.is_none(), "an existing entry is overwritten, not inserted again");
-        if place.is_multiple_of(PIECE) {
-            self.places.push(Vec::new());
+        if slot.is_multiple_of(PIECE) {
+            self.slots.push(Vec::new());
         }
-        self.places[place / PIECE].push((key, entry));
+        self.slots[slot / PIECE].push((key, entry));
     }
 
     pub fn remove(&mut self, key: &Key) -> Option<Entry> {
-        let place = self.order.remove(key)? as usize;
-        let piece = self.places.last_mut().expect("there is an entry");
+        let slot = self.order.remove(key)? as usize;
+        let piece = self.slots.last_mut().expect("there is an entry");
         let mut removed = piece.pop().expect("no piece is empty");
         if piece.is_empty() {
-            self.places.pop();
+            self.slots.pop();
         }
-        if place != self.len() {
-            *self.order.get_mut(&removed.0).expect("every entry has its key") = place as u32;
-            mem::swap(&mut self.places[place / PIECE][place % PIECE], &mut removed);
+        if slot != self.len() {
+            *self.order.get_mut(&removed.0).expect("every entry has its key") = slot as u32;
+            mem::swap(&mut self.slots[slot / PIECE][slot % PIECE], &mut removed);
         }
         Some(removed.1)
     }
 
     /// All entries from `from` on, in order.
     pub fn range<'e>(&'e self, from: Bound<&Key>) -> impl Iterator<Item = (&'e Key, &'e Entry)> + use<'e> {
-        let places = self.order.range((from, Bound::Unbounded)).map(|(_, place)| *place as usize);
-        places.map(|place| {
-            let (key, entry) = &self.places[place / PIECE][place % PIECE];
+        let slots = self.order.range((from, Bound::Unbounded)).map(|(_, slot)| *slot as usize);
+        slots.map(|slot| {
+            let (key, entry) = &self.slots[slot / PIECE][slot % PIECE];
             (key, entry)
         })
     }
@@ -125,37 +125,37 @@ impl Entries {
     }
 
     fn search(&self, key: &Key) -> Option<usize> {
-        self.order.get(key).map(|place| *place as usize)
+        self.order.get(key).map(|slot| *slot as usize)
     }
 
     // ---- Hints.
 
     /// The slot of a key, if a hint still names it.
     fn hinted(&self, key: &[u8], hash: u64) -> Option<usize> {
-        let is_there = |place: &usize| self.at(*place).is_some_and(|(found, _)| found.as_slice() == key);
+        let is_there = |slot: &usize| self.at(*slot).is_some_and(|(found, _)| found.as_slice() == key);
         self.hints_of(hash).find(is_there)
     }
 
     /// The slots that hints name for keys with this hash.
     fn hints_of(&self, hash: u64) -> impl Iterator<Item = usize> {
-        let hints = self.hints.get(self.slot(hash)).into_iter().flatten();
-        hints.filter(move |hint| hint.tag == tag(hash)).map(|hint| hint.place as usize)
+        let hints = self.hints.get(self.bucket(hash)).into_iter().flatten();
+        hints.filter(move |hint| hint.tag == tag(hash)).map(|hint| hint.slot as usize)
     }
 
-    fn at(&self, place: usize) -> Option<&(Key, Entry)> {
-        self.places.get(place / PIECE)?.get(place % PIECE)
+    fn at(&self, slot: usize) -> Option<&(Key, Entry)> {
+        self.slots.get(slot / PIECE)?.get(slot % PIECE)
     }
 
-    fn hint(&mut self, hash: u64, place: usize) {
-        let slot = self.slot(hash);
-        if let Some(hints) = self.hints.get_mut(slot) {
-            hints.copy_within(..SHARE - 1, 1);
-            hints[0] = Hint { tag: tag(hash), place: place as u32 };
+    fn hint(&mut self, hash: u64, slot: usize) {
+        let bucket = self.bucket(hash);
+        if let Some(hints) = self.hints.get_mut(bucket) {
+            hints.copy_within(..BUCKET_SIZE - 1, 1);
+            hints[0] = Hint { tag: tag(hash), slot: slot as u32 };
         }
     }
 
     /// The bucket for keys with this hash. It may be out of range if there are no buckets.
-    fn slot(&self, hash: u64) -> usize {
+    fn bucket(&self, hash: u64) -> usize {
         hash as usize & self.hints.len().wrapping_sub(1)
     }
 
@@ -163,7 +163,7 @@ impl Entries {
     /// candidates.
     fn more_hints(&mut self) {
         if self.hints.is_empty() {
-            self.hints.resize(SLOTS_MIN, Default::default());
+            self.hints.resize(BUCKETS_MIN, Default::default());
         }
         self.hints.extend_from_within(..);
     }
@@ -222,11 +222,11 @@ mod tests {
                 }
             }
             assert_eq!(entries.len(), map.len());
-            pieces = pieces.max(entries.places.len());
+            pieces = pieces.max(entries.slots.len());
         }
         assert!(map.len() > 200 && pieces > 2);
         assert_eq!(
-            entries.places.iter().map(Vec::len).sum::<usize>(),
+            entries.slots.iter().map(Vec::len).sum::<usize>(),
             map.len(),
             "removed entries leave nothing behind"
         );
@@ -249,11 +249,11 @@ mod tests {
         };
         assert!(hinted(&entries) > 850, "most: {}", hinted(&entries));
         entries.hints.truncate(1);
-        assert!(hinted(&entries) <= SHARE);
+        assert!(hinted(&entries) <= BUCKET_SIZE);
         for key in &keys {
             assert_eq!(entries.get_mut(key.as_bytes(), xxh3_64(key.as_bytes())).unwrap().1.marks.version, 7);
             assert!(entries.hinted(key.as_bytes(), xxh3_64(key.as_bytes())).is_some(), "now it is the latest");
         }
-        assert_eq!(hinted(&entries), SHARE);
+        assert_eq!(hinted(&entries), BUCKET_SIZE);
     }
 }

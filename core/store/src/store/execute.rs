@@ -5,7 +5,7 @@ use super::{
     ALARMS_MAX, Entry, Store,
     history::Position,
     key::Key,
-    leases::{TTL_MAX, TTL_MIN, Term},
+    leases::{Expiry, TTL_MAX, TTL_MIN},
     read::Need,
 };
 use crate::{
@@ -89,7 +89,7 @@ impl Store {
                     writer.refreshed(leases.into_iter().flatten().map(refresh));
                 }
                 Operation::Revoke { lease } => {
-                    self.leases.term(lease, self.log_time).ok_or(Problem::NoLease(lease))?;
+                    self.leases.expiry(lease, self.log_time).ok_or(Problem::NoLease(lease))?;
                     self.end_lease(lease, execution.revision);
                     writer.done();
                 }
@@ -150,7 +150,7 @@ impl Store {
         if let Attach::To(lease) = lease
             && lease != LeaseId::NONE
         {
-            self.leases.term(lease, self.log_time).ok_or(Problem::NoLease(lease))?;
+            self.leases.expiry(lease, self.log_time).ok_or(Problem::NoLease(lease))?;
             if !self.leases.has_room(lease, key) {
                 return Err(Problem::TooLarge);
             }
@@ -211,14 +211,14 @@ impl Store {
         let mut pairs = writer.pairs(true);
         for key in deleted {
             let entry = self.remove(&key).expect("it was found above");
-            let mut told = Ok(());
+            let mut pushed = Ok(());
             if previous {
-                told = pairs.push(entry.pair(key.as_slice()));
+                pushed = pairs.push(entry.pair(key.as_slice()));
             } else {
                 pairs.count_many(1);
             }
             self.history.push(execution.revision, key, Some(entry), true);
-            told?;
+            pushed?;
         }
         pairs.end(next.is_some(), next.as_ref().map_or(b"", Key::as_slice));
         Ok(())
@@ -279,7 +279,7 @@ impl Store {
         }
         let ttl = ttl.clamp(TTL_MIN, TTL_MAX);
         let lease = if lease == LeaseId::NONE { self.new_lease(execution.at) } else { lease };
-        self.leases.grant(lease, Term { ttl, end: self.log_time + ttl });
+        self.leases.grant(lease, Expiry { ttl, end: self.log_time + ttl });
         writer.granted(lease, ttl);
         Ok(())
     }

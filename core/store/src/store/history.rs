@@ -368,8 +368,8 @@ impl History {
 
     fn free(&mut self) {
         while self.freed < self.pinned.unwrap_or(self.first) {
-            let place = (self.freed % PIECE) as usize;
-            self.pieces[0].changes[place] = None;
+            let index = (self.freed % PIECE) as usize;
+            self.pieces[0].changes[index] = None;
             self.freed += 1;
             if self.freed.is_multiple_of(PIECE) {
                 self.pieces.pop_front();

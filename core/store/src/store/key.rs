@@ -41,8 +41,8 @@ impl Key {
 
     /// Eight bytes of the head as a number with the same order.
     #[inline]
-    fn word(&self, place: usize) -> u64 {
-        u64::from_be_bytes(self.head.as_chunks().0[place])
+    fn word(&self, index: usize) -> u64 {
+        u64::from_be_bytes(self.head.as_chunks().0[index])
     }
 }
 
@@ -56,8 +56,8 @@ impl PartialOrd for Key {
 impl Ord for Key {
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
-        for place in 0..HEAD / 8 {
-            let (one, other) = (self.word(place), other.word(place));
+        for index in 0..HEAD / 8 {
+            let (one, other) = (self.word(index), other.word(index));
             if one != other {
                 return if one < other { Ordering::Less } else { Ordering::Greater };
             }

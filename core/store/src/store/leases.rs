@@ -26,7 +26,7 @@ pub(super) const LEASE_BYTES: u64 = 150;
 
 /// The times of a lease.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Term {
+pub(super) struct Expiry {
     pub ttl: Span,
     /// The lease ends when log time reaches this.
     pub end: Time,
@@ -34,7 +34,7 @@ pub(super) struct Term {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Lease {
-    term: Term,
+    expiry: Expiry,
     keys: BTreeSet<Key>,
     /// Bytes of events when it ends. Then all its keys are deleted at one revision.
     deletion_bytes: usize,
@@ -42,7 +42,7 @@ struct Lease {
 
 /// All leases.
 ///
-/// - `ends` has each lease once, at the end of its term.
+/// - `ends` has each lease once, at the time when it ends.
 /// - `fingerprint` is the sum of the leases' hashes.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Leases {
@@ -51,10 +51,10 @@ pub(super) struct Leases {
     fingerprint: u64,
     /// The next id in a restored cluster. In others it is 0, and ids are made of positions in the log.
     pub counter: u64,
-    capture: Option<Capture<LeaseId, Term>>,
+    capture: Option<Capture<LeaseId, Expiry>>,
 }
 
-impl Term {
+impl Expiry {
     fn hash(self, lease: LeaseId) -> u64 {
         hash_words([lease.0, self.ttl.0, self.end.0])
     }
@@ -88,8 +88,8 @@ impl Leases {
     }
 
     /// The times of a lease that is not over.
-    pub fn term(&self, lease: LeaseId, log_time: Time) -> Option<Term> {
-        self.leases.get(&lease).map(|lease| lease.term).filter(|term| term.end > log_time)
+    pub fn expiry(&self, lease: LeaseId, log_time: Time) -> Option<Expiry> {
+        self.leases.get(&lease).map(|lease| lease.expiry).filter(|expiry| expiry.end > log_time)
     }
 
     /// The keys of a lease, in order.
@@ -114,37 +114,37 @@ impl Leases {
 
     /// All leases from this id on that are not over.
     pub fn from(&self, lease: LeaseId, log_time: Time) -> impl Iterator<Item = LeaseId> {
-        let lives = move |(_, lease): &(&LeaseId, &Lease)| lease.term.end > log_time;
-        self.leases.range(lease..).filter(lives).map(|(id, _)| *id)
+        let is_alive = move |(_, lease): &(&LeaseId, &Lease)| lease.expiry.end > log_time;
+        self.leases.range(lease..).filter(is_alive).map(|(id, _)| *id)
     }
 
     /// Creates a lease with an id that is not in use.
-    pub fn grant(&mut self, lease: LeaseId, term: Term) {
+    pub fn grant(&mut self, lease: LeaseId, expiry: Expiry) {
         self.keep(lease);
-        self.fingerprint = self.fingerprint.wrapping_add(term.hash(lease));
-        self.ends.insert((term.end, lease));
-        let before = self.leases.insert(lease, Lease { term, keys: BTreeSet::new(), deletion_bytes: 0 });
+        self.fingerprint = self.fingerprint.wrapping_add(expiry.hash(lease));
+        self.ends.insert((expiry.end, lease));
+        let before = self.leases.insert(lease, Lease { expiry, keys: BTreeSet::new(), deletion_bytes: 0 });
         assert!(before.is_none(), "lease {lease} is granted twice");
     }
 
     /// Starts the time of a lease again. Returns its time to live, or `None` if it is over or does not exist.
     pub fn refresh(&mut self, lease: LeaseId, log_time: Time) -> Option<Span> {
-        let before = self.term(lease, log_time)?;
+        let before = self.expiry(lease, log_time)?;
         self.keep(lease);
-        let term = Term { end: log_time + before.ttl, ..before };
-        self.fingerprint = self.fingerprint.wrapping_sub(before.hash(lease)).wrapping_add(term.hash(lease));
+        let expiry = Expiry { end: log_time + before.ttl, ..before };
+        self.fingerprint = self.fingerprint.wrapping_sub(before.hash(lease)).wrapping_add(expiry.hash(lease));
         self.ends.remove(&(before.end, lease));
-        self.ends.insert((term.end, lease));
-        self.leases.get_mut(&lease).expect("it has a term").term = term;
-        Some(term.ttl)
+        self.ends.insert((expiry.end, lease));
+        self.leases.get_mut(&lease).expect("it has not ended").expiry = expiry;
+        Some(expiry.ttl)
     }
 
     /// Removes a lease, and returns its keys.
     pub fn end(&mut self, lease: LeaseId) -> Option<BTreeSet<Key>> {
         self.keep(lease);
-        let Lease { term, keys, .. } = self.leases.remove(&lease)?;
-        self.fingerprint = self.fingerprint.wrapping_sub(term.hash(lease));
-        self.ends.remove(&(term.end, lease));
+        let Lease { expiry, keys, .. } = self.leases.remove(&lease)?;
+        self.fingerprint = self.fingerprint.wrapping_sub(expiry.hash(lease));
+        self.ends.remove(&(expiry.end, lease));
         Some(keys)
     }
 
@@ -172,7 +172,7 @@ impl Leases {
     /// Saves the times of a lease for the snapshot in progress, before they change.
     fn keep(&mut self, lease: LeaseId) {
         if let Some(capture) = &mut self.capture {
-            capture.keep(&lease, || self.leases.get(&lease).map(|lease| lease.term));
+            capture.keep(&lease, || self.leases.get(&lease).map(|lease| lease.expiry));
         }
     }
 
@@ -181,12 +181,12 @@ impl Leases {
     }
 
     /// Passes the next lease of the snapshot to `take`.
-    pub fn snapshot_next(&mut self, take: impl FnOnce(LeaseId, Term)) -> Captured {
+    pub fn snapshot_next(&mut self, take: impl FnOnce(LeaseId, Expiry)) -> Captured {
         let Some(capture) = &mut self.capture else { return Captured::End };
         let first = |from: Bound<&LeaseId>| {
-            self.leases.range((from, Bound::Unbounded)).next().map(|(id, lease)| (id, &lease.term))
+            self.leases.range((from, Bound::Unbounded)).next().map(|(id, lease)| (id, &lease.expiry))
         };
-        let captured = capture.step(first, |lease, term| take(*lease, *term));
+        let captured = capture.step(first, |lease, expiry| take(*lease, *expiry));
         if captured == Captured::End {
             self.capture = None;
         }

@@ -60,7 +60,7 @@ impl Default for Limits {
 
 /// Bytes that the store needs for an entry besides its key and value.
 const ENTRY_BYTES: u64 = 200;
-/// Bytes that it needs for a key's place in its lease.
+/// Bytes that it needs for a key's attachment to its lease.
 const ATTACHED_BYTES: u64 = 50;
 /// Two kinds of alarms for each of 64 members.
 const ALARMS_MAX: usize = 128;

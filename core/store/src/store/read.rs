@@ -42,10 +42,10 @@ impl Store {
         match operation {
             Operation::Range(range) => self.range(&range, need, writer),
             Operation::ShowLease { lease, keys } => {
-                let term = self.leases.term(lease, self.log_time).ok_or(Problem::NoLease(lease))?;
-                let left = term.end.since(self.log_time);
+                let expiry = self.leases.expiry(lease, self.log_time).ok_or(Problem::NoLease(lease))?;
+                let left = expiry.end.since(self.log_time);
                 let held = self.leases.keys(lease).filter(|_| keys).map(Key::as_slice);
-                writer.lease([lease.0, term.ttl.0, left.0], held)
+                writer.lease([lease.0, expiry.ttl.0, left.0], held)
             }
             Operation::Leases { from } => {
                 writer.leases(self.leases.from(from, self.log_time));

@@ -1,6 +1,6 @@
 //! The store's part in a [restore](iosdb_core::backup): it forgets its history, and its leases get new ids.
 
-use super::{Entry, History, Position, Store, leases::Term};
+use super::{Entry, History, Position, Store, leases::Expiry};
 use crate::Marks;
 use alloc::vec::Vec;
 use core::ops::Bound;
@@ -44,8 +44,8 @@ impl Store {
         // All ids are taken before the first lease ends, so none is that of an old lease.
         let new: Vec<LeaseId> = old.iter().map(|_| self.leases.next_counted()).collect();
         for (old, lease) in old.into_iter().zip(new) {
-            let Term { ttl, .. } = self.leases.term(old, self.log_time).expect("it is not over");
-            self.leases.grant(lease, Term { ttl, end: self.log_time + ttl });
+            let Expiry { ttl, .. } = self.leases.expiry(old, self.log_time).expect("it is not over");
+            self.leases.grant(lease, Expiry { ttl, end: self.log_time + ttl });
             for key in self.leases.end(old).unwrap_or_default() {
                 let Entry { value, marks, change, .. } = self.entries.get(key.as_slice()).expect("it exists").clone();
                 self.replace(&key, Entry::new(xxh3_64(key.as_slice()), value, Marks { lease, ..marks }, change));

@@ -13,7 +13,7 @@ use super::{
     Entry, Store,
     history::{Change, History, Position},
     key::Key,
-    leases::{TTL_MAX, Term},
+    leases::{Expiry, TTL_MAX},
 };
 use crate::{
     Marks,
@@ -86,9 +86,9 @@ impl Store {
         }
         let (captured, next) = match taking.stage {
             Stage::Leases => {
-                let take = |lease: LeaseId, term: Term| {
+                let take = |lease: LeaseId, expiry: Expiry| {
                     part.push(LEASE);
-                    push_words(part, [lease.0, term.ttl.0, term.end.0]);
+                    push_words(part, [lease.0, expiry.ttl.0, expiry.end.0]);
                 };
                 (self.leases.snapshot_next(take), Stage::Entries)
             }
@@ -146,7 +146,7 @@ impl Store {
                 if ttl > TTL_MAX || !self.leases.may_restore(lease) {
                     return None;
                 }
-                self.leases.grant(lease, Term { ttl, end });
+                self.leases.grant(lease, Expiry { ttl, end });
                 part.is_empty().then_some(())
             }
             ENTRY => {

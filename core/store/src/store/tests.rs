@@ -18,15 +18,15 @@ mod snapshot;
 const TOO_LARGE: &str = "refused: the request concerns too many keys or bytes at once; divide it, set limits, or read \
                          without writing and in the order of keys";
 
-/// A store, and the place of its next request in the log.
+/// A store, and the position of its next request in the log.
 #[derive(Default)]
-pub(super) struct Shop {
+pub(super) struct Rig {
     pub store: Store,
     pub index: u64,
     pub log_time: Time,
 }
 
-impl Shop {
+impl Rig {
     /// Applies a request as a batch of its own, and checks what must hold after any request.
     pub fn raw(&mut self, request: &[u8]) -> Vec<u8> {
         self.index += 1;
@@ -126,46 +126,46 @@ fn at(revision: u64) -> Operation<'static> {
 
 #[test]
 fn revisions_and_versions_tell_a_keys_history() {
-    let mut shop = Shop::default();
-    shop.check(&[GET], 1, "0");
-    shop.check(&[put(b"k", b"1")], 2, "ok");
-    shop.check(&[put(b"other", b"1")], 3, "ok");
+    let mut rig = Rig::default();
+    rig.check(&[GET], 1, "0");
+    rig.check(&[put(b"k", b"1")], 2, "ok");
+    rig.check(&[put(b"other", b"1")], 3, "ok");
     // Writing the current value again counts as a write.
-    shop.check(&[put(b"k", b"1")], 4, "ok");
-    shop.check(&[GET], 4, "k=1@2.4.2");
-    shop.check(&[DELETE], 5, "deleted 1");
-    shop.check(&[DELETE], 5, "deleted 0");
+    rig.check(&[put(b"k", b"1")], 4, "ok");
+    rig.check(&[GET], 4, "k=1@2.4.2");
+    rig.check(&[DELETE], 5, "deleted 1");
+    rig.check(&[DELETE], 5, "deleted 0");
     // A key that is deleted and put again starts anew.
-    shop.check(&[put(b"k", b"")], 6, "ok");
-    shop.check(&[GET, Operation::count(Keys::ALL)], 6, "k=@6.6.1; 2");
+    rig.check(&[put(b"k", b"")], 6, "ok");
+    rig.check(&[GET, Operation::count(Keys::ALL)], 6, "k=@6.6.1; 2");
 }
 
 #[test]
 fn a_request_takes_effect_as_a_whole_or_not_at_all() {
-    let mut shop = Shop::default();
-    shop.check(&[GET, put(b"k", b"1"), GET, put(b"l", b"2"), ALL], 2, "0; ok; k=1@2.2.1; ok; k=1@2.2.1 l=2@2.2.1");
+    let mut rig = Rig::default();
+    rig.check(&[GET, put(b"k", b"1"), GET, put(b"l", b"2"), ALL], 2, "0; ok; k=1@2.2.1; ok; k=1@2.2.1 l=2@2.2.1");
     let twice = "refused: the request writes \"k\" twice";
-    shop.check(&[put(b"k", b"3"), put(b"l", b"3"), put(b"k", b"4")], 2, twice);
-    shop.check(&[put(b"k", b"3"), DELETE], 2, twice);
-    shop.check(&[DELETE, put(b"k", b"3")], 2, twice);
-    shop.check(
+    rig.check(&[put(b"k", b"3"), put(b"l", b"3"), put(b"k", b"4")], 2, twice);
+    rig.check(&[put(b"k", b"3"), DELETE], 2, twice);
+    rig.check(&[DELETE, put(b"k", b"3")], 2, twice);
+    rig.check(
         &[put(b"new", b""), Operation::Increment { key: b"new", by: 1 }],
         2,
         "refused: the value of \"new\" is not a whole number of 64 bits",
     );
     // The second deletion finds nothing.
-    shop.check(&[DELETE, DELETE], 3, "deleted 1; deleted 0");
-    shop.check(
+    rig.check(&[DELETE, DELETE], 3, "deleted 1; deleted 0");
+    rig.check(
         &[put(b"m", b"1"), put(b"k", b"1"), Operation::put(b"m", b"")],
         3,
         "refused: the request writes \"m\" twice",
     );
-    shop.check(&[ALL], 3, "l=2@2.2.1");
+    rig.check(&[ALL], 3, "l=2@2.2.1");
 }
 
 #[test]
 fn a_transaction_executes_one_of_its_branches() {
-    let mut shop = Shop::default();
+    let mut rig = Rig::default();
     let swap = |expected: Compare<'_>, value: &[u8]| {
         let (compares, then) = (encode_list(&[expected]), encode_list(&[put(b"k", value)]));
         let otherwise = encode_list(&[GET]);
@@ -188,57 +188,57 @@ fn a_transaction_executes_one_of_its_branches() {
         (compare(Relation::Equal, Target::Lease(LeaseId::NONE)), "true(ok)"),
         (Compare { keys: Keys::ALL, relation: Relation::Greater, target: Target::Version(4) }, "false(k=1@2.5.4)"),
     ] {
-        assert_eq!(show(&shop.raw(&swap(compare, b"1"))), result, "{compare:?}");
+        assert_eq!(show(&rig.raw(&swap(compare, b"1"))), result, "{compare:?}");
     }
     // Conditions see the state before the request, whatever it has written until then.
     let (compares, then) = (encode_list(&[Compare::absent(b"new")]), encode_list(&[put(b"l", b"1")]));
     let nested = Operation::If { compares: List::new(&compares), then: List::new(&then), otherwise: List::new(b"") };
-    shop.check(&[put(b"new", b"1"), nested], 6, "ok; true(ok)");
-    shop.check(&[DELETE, nested], 7, "deleted 1; false()");
+    rig.check(&[put(b"new", b"1"), nested], 6, "ok; true(ok)");
+    rig.check(&[DELETE, nested], 7, "deleted 1; false()");
 }
 
 #[test]
 fn writes_may_keep_what_there_is_and_return_it() {
-    let mut shop = Shop::default();
+    let mut rig = Rig::default();
     let lease = LeaseId(7);
-    shop.check(&[Operation::Grant { lease, ttl: Span::secs(1) }], 1, "lease 7 1s");
+    rig.check(&[Operation::Grant { lease, ttl: Span::secs(1) }], 1, "lease 7 1s");
     let full = Put { key: b"k", value: Some(b"1"), lease: Attach::To(lease), previous: true };
     let keep = |value, lease| Operation::Put(Put { value, lease, ..full });
-    shop.check(&[keep(None, Attach::To(lease))], 1, "refused: \"k\" does not exist");
-    shop.check(&[keep(Some(b"1"), Attach::Keep)], 1, "refused: \"k\" does not exist");
-    shop.check(&[Operation::Put(full)], 2, "ok");
-    shop.check(&[keep(Some(b"2"), Attach::Keep)], 3, "ok k=1@2.2.1^7");
-    shop.check(&[keep(None, Attach::To(LeaseId::NONE))], 4, "ok k=2@2.3.2^7");
-    shop.check(&[GET], 4, "k=2@2.4.3");
+    rig.check(&[keep(None, Attach::To(lease))], 1, "refused: \"k\" does not exist");
+    rig.check(&[keep(Some(b"1"), Attach::Keep)], 1, "refused: \"k\" does not exist");
+    rig.check(&[Operation::Put(full)], 2, "ok");
+    rig.check(&[keep(Some(b"2"), Attach::Keep)], 3, "ok k=1@2.2.1^7");
+    rig.check(&[keep(None, Attach::To(LeaseId::NONE))], 4, "ok k=2@2.3.2^7");
+    rig.check(&[GET], 4, "k=2@2.4.3");
     let delete = Operation::Delete { keys: Keys::ALL, limit: 1, previous: true };
-    shop.check(&[put(b"a", b"1")], 5, "ok");
-    shop.check(&[delete], 6, "deleted a=1@5.5.1 more from k");
-    shop.check(&[delete], 7, "deleted k=2@2.4.3");
+    rig.check(&[put(b"a", b"1")], 5, "ok");
+    rig.check(&[delete], 6, "deleted a=1@5.5.1 more from k");
+    rig.check(&[delete], 7, "deleted k=2@2.4.3");
 }
 
 #[test]
 fn numbers_are_added_to_and_sequential_keys_are_unique() {
-    let mut shop = Shop::default();
+    let mut rig = Rig::default();
     let add = |by| Operation::Increment { key: b"k", by };
-    shop.check(&[add(5)], 2, "5");
-    shop.check(&[add(-7)], 3, "-2");
-    shop.check(&[put(b"k", b"9223372036854775807")], 4, "ok");
-    shop.check(&[add(1)], 4, "refused: the sum for \"k\" is beyond 64 bits");
-    shop.check(&[put(b"k", b"1.5")], 5, "ok");
-    shop.check(&[add(1)], 5, "refused: the value of \"k\" is not a whole number of 64 bits");
+    rig.check(&[add(5)], 2, "5");
+    rig.check(&[add(-7)], 3, "-2");
+    rig.check(&[put(b"k", b"9223372036854775807")], 4, "ok");
+    rig.check(&[add(1)], 4, "refused: the sum for \"k\" is beyond 64 bits");
+    rig.check(&[put(b"k", b"1.5")], 5, "ok");
+    rig.check(&[add(1)], 5, "refused: the value of \"k\" is not a whole number of 64 bits");
     let next = Operation::PutSequential { prefix: b"q/", value: b"", lease: LeaseId::NONE };
-    shop.check(&[next, next], 6, "q/00000000000000060001; q/00000000000000060002");
+    rig.check(&[next, next], 6, "q/00000000000000060001; q/00000000000000060002");
 }
 
 #[test]
 fn a_range_is_limited_ordered_and_filtered() {
-    let mut shop = Shop::default();
+    let mut rig = Rig::default();
     for (key, value) in
         [(&b"b"[..], b"3"), (b"", b"2"), (b"ab", b"1"), (b"a", b"4"), (b"a\xff", b"0"), (b"a\xff\xff", b"9")]
     {
-        shop.run(&[put(key, value)]);
+        rig.run(&[put(key, value)]);
     }
-    shop.run(&[put(b"ab", b"5")]);
+    rig.run(&[put(b"ab", b"5")]);
     fn keys(range: Range<'_>) -> Operation<'_> {
         Operation::Range(Range { part: Part::Keys, ..range })
     }
@@ -267,9 +267,9 @@ fn a_range_is_limited_ordered_and_filtered() {
             "a\\xff\\xff=@7.7.1 a\\xff=@6.6.1 ab=@4.8.2 a=@5.5.1",
         ),
     ] {
-        assert_eq!(shop.one(keys(range)), result, "{range:?}");
+        assert_eq!(rig.one(keys(range)), result, "{range:?}");
         let count = Operation::Range(Range { part: Part::Count, ..range });
-        assert!(shop.one(count).starts_with(&format!("{}", result.matches('@').count())), "{range:?}");
+        assert!(rig.one(count).starts_with(&format!("{}", result.matches('@').count())), "{range:?}");
     }
     assert_eq!(Keys::with_prefix(b"\xff\xff", b"", &mut Vec::new()), Keys::From(b"\xff\xff"));
     assert_eq!(Keys::with_prefix(b"a\xff", b"b", &mut Vec::new()), Keys::Between(b"b", b"b"));
@@ -277,25 +277,25 @@ fn a_range_is_limited_ordered_and_filtered() {
 
 #[test]
 fn a_reply_is_bounded_and_a_long_range_is_read_to_its_end_in_one_state() {
-    let mut shop = Shop::default();
+    let mut rig = Rig::default();
     let value = vec![b'v'; 300_000];
     let keys: Vec<String> = (0..20).map(|key| format!("k{key:02}")).collect();
     for key in &keys {
-        shop.run(&[put(key.as_bytes(), &value)]);
+        rig.run(&[put(key.as_bytes(), &value)]);
     }
     let mut pages = |range: Range<'_>| {
         let mut request = encode(&[Operation::Range(range)]).unwrap();
         let (mut pages, mut found) = (0, Vec::new());
         loop {
             let mut reply = Vec::new();
-            shop.store.query(&request, &mut reply);
-            let revision = shop.store.revision();
+            rig.store.query(&request, &mut reply);
+            let revision = rig.store.revision();
             let Ok(Reply::Outcomes(outcomes)) = Reply::decode(&reply) else { panic!("{}", show(&reply)) };
             let [Outcome::Found(page)] = &outcomes[..] else { panic!("{outcomes:?}") };
             found.extend(page.pairs.items().map(|pair| String::from_utf8_lossy(pair.key).into_owned()));
             pages += 1;
             // Changes between two pages are not seen.
-            shop.run(&[Operation::delete(b"k19"), put(format!("k05{pages}").as_bytes(), b"")]);
+            rig.run(&[Operation::delete(b"k19"), put(format!("k05{pages}").as_bytes(), b"")]);
             match paging::rest(&request, revision, &reply) {
                 Some(next) => request = next,
                 None => return (pages, found),
@@ -306,102 +306,102 @@ fn a_reply_is_bounded_and_a_long_range_is_read_to_its_end_in_one_state() {
     let (count, found) = pages(Range { limit: 12, ..Range::new(Keys::ALL) });
     assert_eq!((count, found.len()), (2, 12), "a limit is for all pages");
 
-    assert_eq!(show(&shop.run(&[put(b"z", b""), ALL])), TOO_LARGE);
-    assert_eq!(shop.store.get(b"z"), None);
+    assert_eq!(show(&rig.run(&[put(b"z", b""), ALL])), TOO_LARGE);
+    assert_eq!(rig.store.get(b"z"), None);
     for key in 0..=read::VISITED_MAX as u32 {
-        let at = Applied { index: Index(shop.index), position: key, log_time: Time::ZERO };
-        shop.store.apply(&at, &encode(&[put(&key.to_be_bytes(), b"")]).unwrap(), &mut Vec::new());
+        let at = Applied { index: Index(rig.index), position: key, log_time: Time::ZERO };
+        rig.store.apply(&at, &encode(&[put(&key.to_be_bytes(), b"")]).unwrap(), &mut Vec::new());
     }
     let mut reply = Vec::new();
     let few = Range { keys: Keys::Between(b"", b"a"), modified: (Revision(0), Revision(1)), ..Range::new(Keys::ALL) };
-    shop.store.query(&encode(&[Operation::Range(few)]).unwrap(), &mut reply);
+    rig.store.query(&encode(&[Operation::Range(few)]).unwrap(), &mut reply);
     assert_eq!(show(&reply), "0 more from \\x00\\x00\\'\\x10", "visiting keys has a limit, too");
 }
 
 #[test]
 fn old_revisions_are_read_until_they_are_compacted() {
-    let mut shop = Shop::default();
-    shop.run(&[put(b"a", b"1"), put(b"b", b"1")]);
-    shop.run(&[put(b"a", b"2")]);
-    shop.run(&[Operation::delete(b"b"), put(b"c", b"1")]);
-    shop.run(&[put(b"b", b"2")]);
+    let mut rig = Rig::default();
+    rig.run(&[put(b"a", b"1"), put(b"b", b"1")]);
+    rig.run(&[put(b"a", b"2")]);
+    rig.run(&[Operation::delete(b"b"), put(b"c", b"1")]);
+    rig.run(&[put(b"b", b"2")]);
     let states =
         ["0", "a=1@2.2.1 b=1@2.2.1", "a=2@2.3.2 b=1@2.2.1", "a=2@2.3.2 c=1@4.4.1", "a=2@2.3.2 b=2@5.5.1 c=1@4.4.1"];
     for (revision, state) in (1..).zip(states) {
-        assert_eq!(shop.one(at(revision)), state);
+        assert_eq!(rig.one(at(revision)), state);
     }
-    assert_eq!(shop.one(at(6)), "refused: that revision is in the future; the current one is 5");
-    assert_eq!(shop.one(Operation::Compact { revision: Revision(3) }), "done");
-    assert_eq!(shop.one(at(2)), "refused: that revision is compacted; the oldest one that can be read is 3");
+    assert_eq!(rig.one(at(6)), "refused: that revision is in the future; the current one is 5");
+    assert_eq!(rig.one(Operation::Compact { revision: Revision(3) }), "done");
+    assert_eq!(rig.one(at(2)), "refused: that revision is compacted; the oldest one that can be read is 3");
     for (revision, state) in (1..).zip(states).skip(2) {
-        assert_eq!(shop.one(at(revision)), state);
+        assert_eq!(rig.one(at(revision)), state);
     }
-    assert!(shop.one(Operation::Compact { revision: Revision(3) }).starts_with("refused: that revision is compacted"));
+    assert!(rig.one(Operation::Compact { revision: Revision(3) }).starts_with("refused: that revision is compacted"));
     assert!(
-        shop.one(Operation::Compact { revision: Revision(6) }).starts_with("refused: that revision is in the future")
+        rig.one(Operation::Compact { revision: Revision(6) }).starts_with("refused: that revision is in the future")
     );
     // Above this, the next revision could not be counted, and every replica would stop.
     let endless = encode_list(&[Operation::Raise { revision: Revision(u64::MAX) }]);
     assert_eq!(request::check(&endless), Err(BadRequest::TooHigh));
-    assert_eq!(show(&shop.raw(&endless)), "refused: the bytes are not a request of the store");
-    shop.check(&[Operation::Raise { revision: Revision(100) }], 100, "done");
-    shop.check(&[put(b"d", b"1")], 101, "ok");
-    assert_eq!(shop.one(at(50)), states[4]);
+    assert_eq!(show(&rig.raw(&endless)), "refused: the bytes are not a request of the store");
+    rig.check(&[Operation::Raise { revision: Revision(100) }], 100, "done");
+    rig.check(&[put(b"d", b"1")], 101, "ok");
+    assert_eq!(rig.one(at(50)), states[4]);
 }
 
 #[test]
 fn the_history_is_compacted_when_it_is_too_large() {
-    let mut shop = Shop { store: Store { history_bytes: 10_000, ..Store::default() }, ..Shop::default() };
+    let mut rig = Rig { store: Store { history_bytes: 10_000, ..Store::default() }, ..Rig::default() };
     for nth in 0..1000_u32 {
-        shop.run(&[put(format!("{}", nth % 10).as_bytes(), &[b'v'; 100])]);
+        rig.run(&[put(format!("{}", nth % 10).as_bytes(), &[b'v'; 100])]);
     }
-    let compacted = shop.store.history.compacted();
+    let compacted = rig.store.history.compacted();
     assert!((Revision(950)..Revision(970)).contains(&compacted), "{compacted}");
-    shop.run(&[put(b"large", &[b'v'; 20_000])]);
-    shop.run(&[put(b"large", b"small")]);
-    assert_eq!(shop.store.history.compacted(), shop.store.revision(), "the latest revision stays");
+    rig.run(&[put(b"large", &[b'v'; 20_000])]);
+    rig.run(&[put(b"large", b"small")]);
+    assert_eq!(rig.store.history.compacted(), rig.store.revision(), "the latest revision stays");
 }
 
 #[test]
 fn a_lease_ends_in_log_time_with_its_keys() {
-    let mut shop = Shop::default();
+    let mut rig = Rig::default();
     let lease = LeaseId(7);
     let with = |key, lease| Operation::Put(Put { key, value: Some(b""), lease: Attach::To(lease), previous: false });
-    shop.check(&[with(b"k", lease)], 1, "refused: lease 7 has ended or never existed");
-    shop.check(&[Operation::Grant { lease, ttl: Span::secs(10) }], 1, "lease 7 10s");
-    shop.check(&[Operation::Grant { lease, ttl: Span::secs(10) }], 1, "refused: lease 7 exists already");
-    shop.check(&[Operation::Grant { lease: LeaseId::NONE, ttl: Span(1) }], 1, "lease 40000 100ms");
-    shop.check(&[with(b"a", lease), with(b"b", lease), with(b"c", LeaseId(0x40000))], 2, "ok; ok; ok");
-    shop.log_time = Time::ZERO + Span::secs(4);
-    shop.check(&[Operation::ShowLease { lease, keys: true }], 3, "lease 7 6s of 10s a b");
+    rig.check(&[with(b"k", lease)], 1, "refused: lease 7 has ended or never existed");
+    rig.check(&[Operation::Grant { lease, ttl: Span::secs(10) }], 1, "lease 7 10s");
+    rig.check(&[Operation::Grant { lease, ttl: Span::secs(10) }], 1, "refused: lease 7 exists already");
+    rig.check(&[Operation::Grant { lease: LeaseId::NONE, ttl: Span(1) }], 1, "lease 40000 100ms");
+    rig.check(&[with(b"a", lease), with(b"b", lease), with(b"c", LeaseId(0x40000))], 2, "ok; ok; ok");
+    rig.log_time = Time::ZERO + Span::secs(4);
+    rig.check(&[Operation::ShowLease { lease, keys: true }], 3, "lease 7 6s of 10s a b");
     let both = encode_list(&[lease, LeaseId(0x40000)]);
-    shop.check(&[Operation::Refresh { leases: List::new(&both) }], 3, "[\"10s\", \"0s\"]");
-    shop.check(&[put(b"b", b"")], 4, "ok");
-    shop.log_time = Time::ZERO + Span::millis(13_999);
-    shop.check(&[Operation::Leases { from: LeaseId::NONE }], 4, "[7] false");
-    assert_eq!(shop.store.next_expiry(), Some(Time::ZERO + Span::secs(14)));
-    shop.log_time = Time::ZERO + Span::secs(14);
-    shop.check(&[ALL], 5, "b=@2.4.2");
-    assert_eq!(shop.store.next_expiry(), None);
+    rig.check(&[Operation::Refresh { leases: List::new(&both) }], 3, "[\"10s\", \"0s\"]");
+    rig.check(&[put(b"b", b"")], 4, "ok");
+    rig.log_time = Time::ZERO + Span::millis(13_999);
+    rig.check(&[Operation::Leases { from: LeaseId::NONE }], 4, "[7] false");
+    assert_eq!(rig.store.next_expiry(), Some(Time::ZERO + Span::secs(14)));
+    rig.log_time = Time::ZERO + Span::secs(14);
+    rig.check(&[ALL], 5, "b=@2.4.2");
+    assert_eq!(rig.store.next_expiry(), None);
 
-    shop.check(&[Operation::Grant { lease, ttl: Span::secs(10) }], 5, "lease 7 10s");
-    shop.check(&[with(b"a", lease), with(b"b", lease)], 6, "ok; ok");
-    shop.check(&[Operation::Revoke { lease }], 7, "done");
-    shop.check(&[ALL, Operation::count(Keys::ALL)], 7, "0; 0");
-    shop.check(&[Operation::Revoke { lease }], 7, "refused: lease 7 has ended or never existed");
+    rig.check(&[Operation::Grant { lease, ttl: Span::secs(10) }], 5, "lease 7 10s");
+    rig.check(&[with(b"a", lease), with(b"b", lease)], 6, "ok; ok");
+    rig.check(&[Operation::Revoke { lease }], 7, "done");
+    rig.check(&[ALL, Operation::count(Keys::ALL)], 7, "0; 0");
+    rig.check(&[Operation::Revoke { lease }], 7, "refused: lease 7 has ended or never existed");
 }
 
 #[test]
 fn no_small_request_has_a_large_result() {
-    let mut shop = Shop::default();
+    let mut rig = Rig::default();
     let value = vec![b'v'; 300_000];
     let keys: Vec<[u8; 1]> = (0..8).map(|key| [key]).collect();
-    keys.iter().for_each(|key| _ = shop.run(&[put(key, &value)]));
+    keys.iter().for_each(|key| _ = rig.run(&[put(key, &value)]));
     for (value, previous) in [(None, false), (Some(b"".as_slice()), true)] {
         let put = |key| Operation::Put(Put { key, value, lease: Attach::Keep, previous });
         let puts: Vec<_> = keys.iter().map(|key| put(key)).collect();
-        assert_eq!(show(&shop.run(&puts)), TOO_LARGE, "values that are kept, or returned");
-        assert!(!show(&shop.run(&puts[..6])).contains("refused"));
+        assert_eq!(show(&rig.run(&puts)), TOO_LARGE, "values that are kept, or returned");
+        assert!(!show(&rig.run(&puts[..6])).contains("refused"));
     }
 
     let condition = Compare { keys: Keys::ALL, ..Compare::present(b"") };
@@ -410,42 +410,42 @@ fn no_small_request_has_a_large_result() {
         encode(&[transaction.then(GET).operation()]).unwrap()
     };
     for key in 0..150_u8 {
-        shop.run(&[put(&[b'k', key], b"")]);
+        rig.run(&[put(&[b'k', key], b"")]);
     }
     for (conditions, result) in [(500, "true(0)"), (900, TOO_LARGE)] {
         let mut reply = Vec::new();
-        shop.store.query(&transaction(conditions), &mut reply);
-        assert_eq!([show(&reply), show(&shop.raw(&transaction(conditions)))], [result; 2], "{conditions} conditions");
+        rig.store.query(&transaction(conditions), &mut reply);
+        assert_eq!([show(&reply), show(&rig.raw(&transaction(conditions)))], [result; 2], "{conditions} conditions");
     }
 }
 
 #[test]
 fn the_deletions_of_one_revision_fit_into_one_message() {
-    let mut shop = Shop::default();
-    shop.run(&[Operation::Grant { lease: LeaseId(1), ttl: Span::secs(1) }]);
+    let mut rig = Rig::default();
+    rig.run(&[Operation::Grant { lease: LeaseId(1), ttl: Span::secs(1) }]);
     let keys: Vec<Vec<u8>> = (0..200).map(|key| vec![key; 100_000]).collect();
     let attach =
         |key, lease| Operation::Put(Put { key, value: Some(b""), lease: Attach::To(LeaseId(lease)), previous: false });
-    let attached = keys.iter().take_while(|key| !show(&shop.run(&[attach(key, 1)])).contains("refused")).count();
+    let attached = keys.iter().take_while(|key| !show(&rig.run(&[attach(key, 1)])).contains("refused")).count();
     assert_eq!(attached, reply::DELETIONS_MAX / 100_053);
-    assert_eq!(show(&shop.run(&[attach(&keys[0], 1)])), "ok", "it is attached already");
-    keys[attached..].iter().for_each(|key| _ = shop.run(&[attach(key, 0)]));
+    assert_eq!(show(&rig.run(&[attach(&keys[0], 1)])), "ok", "it is attached already");
+    keys[attached..].iter().for_each(|key| _ = rig.run(&[attach(key, 0)]));
     let (all, revoke) = (
         Operation::Delete { keys: Keys::ALL, limit: u32::MAX, previous: false },
         Operation::Revoke { lease: LeaseId(1) },
     );
-    assert_eq!(show(&shop.run(&[all])), TOO_LARGE);
-    assert_eq!(show(&shop.run(&[revoke])), "done");
-    assert_eq!(show(&shop.run(&[all])), format!("deleted {}", 200 - attached));
+    assert_eq!(show(&rig.run(&[all])), TOO_LARGE);
+    assert_eq!(show(&rig.run(&[revoke])), "done");
+    assert_eq!(show(&rig.run(&[all])), format!("deleted {}", 200 - attached));
 }
 
 #[test]
 fn many_leases_end_over_several_batches() {
-    let mut shop = Shop::default();
+    let mut rig = Rig::default();
     for lease in 1..=3 {
-        shop.run(&[Operation::Grant { lease: LeaseId(lease), ttl: Span::secs(1) }]);
+        rig.run(&[Operation::Grant { lease: LeaseId(lease), ttl: Span::secs(1) }]);
         for key in 0..6 {
-            let keys: Vec<String> = (0..1000).map(|place| format!("{lease}/{key}/{place}")).collect();
+            let keys: Vec<String> = (0..1000).map(|index| format!("{lease}/{key}/{index}")).collect();
             let put = |key: &'static str| Put {
                 key: key.as_bytes(),
                 value: Some(b""),
@@ -453,36 +453,36 @@ fn many_leases_end_over_several_batches() {
                 previous: false,
             };
             let puts: Vec<_> = keys.into_iter().map(|key| Operation::Put(put(key.leak()))).collect();
-            shop.run(&puts);
+            rig.run(&puts);
         }
     }
-    shop.log_time = Time::ZERO + Span::secs(2);
+    rig.log_time = Time::ZERO + Span::secs(2);
     // Before each batch, whole leases end until ten thousand keys are deleted. Here these are two leases, and the third
     // one ends before the next batch.
-    shop.check(&[Operation::count(Keys::ALL), Operation::count(Keys::ALL)], 21, "6000; 6000");
-    assert_eq!(shop.store.next_expiry(), Some(shop.log_time), "a leader proposes no batch for a time that has passed");
-    shop.check(&[Operation::count(Keys::ALL)], 22, "0");
+    rig.check(&[Operation::count(Keys::ALL), Operation::count(Keys::ALL)], 21, "6000; 6000");
+    assert_eq!(rig.store.next_expiry(), Some(rig.log_time), "a leader proposes no batch for a time that has passed");
+    rig.check(&[Operation::count(Keys::ALL)], 22, "0");
 }
 
 #[test]
 fn requests_are_checked_before_they_are_proposed() {
     let limits = Limits { key: 3, value: 4, request: 60, state: 1000 };
-    let shop = Shop { store: Store::new(limits), ..Shop::default() };
-    let check = |shop: &Shop, access, operations: &[Operation<'_>]| {
-        shop.store
+    let rig = Rig { store: Store::new(limits), ..Rig::default() };
+    let check = |rig: &Rig, access, operations: &[Operation<'_>]| {
+        rig.store
             .check(access, &encode_list(operations))
             .map_err(|objection| format!("{:?}", iosdb_core::message::Refusal::from(objection)))
     };
     let refusal = |limit, actual| Err(format!("TooLarge {{ limit: {limit}, actual: {actual} }}"));
-    assert_eq!(check(&shop, Access::Write, &[put(b"key", b"1234")]), Ok(()));
-    assert_eq!(check(&shop, Access::Write, &[put(b"keys", b"1234")]), refusal(3, 4));
-    assert_eq!(check(&shop, Access::Write, &[put(b"key", b"12345")]), refusal(4, 5));
-    assert_eq!(check(&shop, Access::Write, &[GET; 8]), refusal(60, 64));
-    assert_eq!(check(&shop, Access::Read, &[GET, DELETE]), Err("Invalid(\"a read cannot write\")".to_string()));
+    assert_eq!(check(&rig, Access::Write, &[put(b"key", b"1234")]), Ok(()));
+    assert_eq!(check(&rig, Access::Write, &[put(b"keys", b"1234")]), refusal(3, 4));
+    assert_eq!(check(&rig, Access::Write, &[put(b"key", b"12345")]), refusal(4, 5));
+    assert_eq!(check(&rig, Access::Write, &[GET; 8]), refusal(60, 64));
+    assert_eq!(check(&rig, Access::Read, &[GET, DELETE]), Err("Invalid(\"a read cannot write\")".to_string()));
     let then = encode_list(&[put(b"keys", b"")]);
     let hidden = Operation::If { compares: List::new(b""), then: List::new(&then), otherwise: List::new(b"") };
-    assert_eq!(check(&shop, Access::Write, &[hidden]), refusal(3, 4));
-    assert_eq!(check(&shop, Access::Read, &[hidden]), Err("Invalid(\"a read cannot write\")".to_string()));
+    assert_eq!(check(&rig, Access::Write, &[hidden]), refusal(3, 4));
+    assert_eq!(check(&rig, Access::Read, &[hidden]), Err("Invalid(\"a read cannot write\")".to_string()));
 }
 
 #[test]
@@ -536,9 +536,9 @@ fn no_other_bytes_are_a_request() {
         nested = encode_list(&[outer]);
     }
     // Bytes that have passed no check are refused when they are executed.
-    let mut shop = Shop::default();
+    let mut rig = Rig::default();
     let half = [&encode_list(&[put(b"k", b"1")])[..], b"\x63"].concat();
-    assert_eq!(show(&shop.raw(&half)), "refused: the bytes are not a request of the store");
+    assert_eq!(show(&rig.raw(&half)), "refused: the bytes are not a request of the store");
 }
 
 fn events(store: &Store, watch: Watch<'_>, from: u64, room: usize) -> String {
@@ -555,43 +555,43 @@ fn events(store: &Store, watch: Watch<'_>, from: u64, room: usize) -> String {
 
 #[test]
 fn a_watch_sees_each_change_once_and_in_order() {
-    let mut shop = Shop::default();
-    shop.run(&[put(b"a", b"1"), put(b"b", b"1")]);
-    shop.run(&[put(b"a", b"2")]);
-    shop.run(&[Operation::delete(b"a"), put(b"c", b"1")]);
-    shop.run(&[put(b"a", b"3")]);
+    let mut rig = Rig::default();
+    rig.run(&[put(b"a", b"1"), put(b"b", b"1")]);
+    rig.run(&[put(b"a", b"2")]);
+    rig.run(&[Operation::delete(b"a"), put(b"c", b"1")]);
+    rig.run(&[put(b"a", b"3")]);
     let all = Watch::new(Keys::ALL);
     assert_eq!(
-        events(&shop.store, all, 1, 9999),
+        events(&rig.store, all, 1, 9999),
         "2: a=1@2.2.1; 2: b=1@2.2.1; 3: a=2@2.3.2; 4: deleted a=@0.4.0; 4: c=1@4.4.1; 5: a=3@5.5.1; next 6"
     );
-    assert_eq!(events(&shop.store, all, 2, 1), "2: a=1@2.2.1; 2: b=1@2.2.1; next 3", "a revision is not divided");
+    assert_eq!(events(&rig.store, all, 2, 1), "2: a=1@2.2.1; 2: b=1@2.2.1; next 3", "a revision is not divided");
     let previous = Watch { previous: true, no_puts: true, ..all };
-    assert_eq!(events(&shop.store, previous, 3, 9999), "4: deleted a=@0.4.0 was a=2@2.3.2; next 6");
+    assert_eq!(events(&rig.store, previous, 3, 9999), "4: deleted a=@0.4.0 was a=2@2.3.2; next 6");
     let one = Watch { no_deletes: true, ..Watch::new(Keys::One(b"a")) };
-    assert_eq!(events(&shop.store, one, 3, 9999), "3: a=2@2.3.2; 5: a=3@5.5.1; next 6");
-    assert_eq!(events(&shop.store, all, 6, 9999), "next 6");
-    assert_eq!(events(&shop.store, all, 100, 9999), "next 100", "a watch from the future waits for its revision");
-    shop.run(&[Operation::Compact { revision: Revision(4) }]);
-    assert_eq!(shop.store.oldest(), Revision(4));
-    assert_eq!(events(&shop.store, one, 4, 9999), "5: a=3@5.5.1; next 6");
+    assert_eq!(events(&rig.store, one, 3, 9999), "3: a=2@2.3.2; 5: a=3@5.5.1; next 6");
+    assert_eq!(events(&rig.store, all, 6, 9999), "next 6");
+    assert_eq!(events(&rig.store, all, 100, 9999), "next 100", "a watch from the future waits for its revision");
+    rig.run(&[Operation::Compact { revision: Revision(4) }]);
+    assert_eq!(rig.store.oldest(), Revision(4));
+    assert_eq!(events(&rig.store, one, 4, 9999), "5: a=3@5.5.1; next 6");
     let mut keys = Vec::new();
-    shop.store.changes_after(Revision(4), &mut |revision, key| keys.push((revision.0, key.to_vec())));
+    rig.store.changes_after(Revision(4), &mut |revision, key| keys.push((revision.0, key.to_vec())));
     assert_eq!(keys, [(5, b"a".to_vec())]);
 }
 
 #[test]
 fn a_request_that_allows_it_changes_a_key_several_times() {
-    let mut shop = Shop::default();
-    shop.run(&[put(b"a", b"1")]);
+    let mut rig = Rig::default();
+    rig.run(&[put(b"a", b"1")]);
     let rewrites = [Operation::AllowRewrites, Operation::delete(b"a"), put(b"a", b"2"), Operation::delete(b"a")];
-    let before = shop.store.clone();
-    shop.run(&[&rewrites[..], &[Operation::put_with_lease(b"b", b"", LeaseId(9))]].concat());
-    assert_eq!((&shop.store.history, &shop.store.entries), (&before.history, &before.entries), "it is taken back");
-    shop.run(&rewrites);
+    let before = rig.store.clone();
+    rig.run(&[&rewrites[..], &[Operation::put_with_lease(b"b", b"", LeaseId(9))]].concat());
+    assert_eq!((&rig.store.history, &rig.store.entries), (&before.history, &before.entries), "it is taken back");
+    rig.run(&rewrites);
     assert_eq!(
-        events(&shop.store, Watch { previous: true, ..Watch::new(Keys::ALL) }, 3, 9999),
+        events(&rig.store, Watch { previous: true, ..Watch::new(Keys::ALL) }, 3, 9999),
         "3: deleted a=@0.3.0 was a=1@2.2.1; 3: a=2@3.3.1; 3: deleted a=@0.3.0 was a=1@2.2.1; next 4"
     );
-    assert_eq!(shop.one(Operation::Range(Range { at: Revision(2), ..Range::new(Keys::ALL) })), "a=1@2.2.1");
+    assert_eq!(rig.one(Operation::Range(Range { at: Revision(2), ..Range::new(Keys::ALL) })), "a=1@2.2.1");
 }

@@ -153,7 +153,7 @@ fn a_transaction_executes_the_branch_of_its_conditions() {
 }
 
 #[test]
-fn an_error_in_a_transaction_has_its_place() {
+fn an_error_in_a_transaction_names_its_position() {
     for (line, error) in [
         (
             "if",
@@ -178,8 +178,8 @@ fn an_error_in_a_transaction_has_its_place() {
         ("if value(\u{e9}) = 1 then nonsense", "at character 22: there is no \"nonsense\""),
         ("put a 1; lease grant 5s", "a lease grant must be the only operation of its request"),
     ] {
-        let said = parse_line(line).unwrap_err().0;
-        assert!(said.contains(error), "{line:?}: {said}");
+        let answer = parse_line(line).unwrap_err().0;
+        assert!(answer.contains(error), "{line:?}: {answer}");
     }
     let deep = "if version(a) = 0 then ".repeat(100_000) + "get a";
     assert!(parse_line(&deep).unwrap_err().0.ends_with("transactions are nested deeper than 16"));
@@ -266,8 +266,8 @@ fn typing_errors_do_not_become_data() {
         ("update a '1'2", "a word ends with its closing quote, but '1' goes on"),
         ("update a '1';get a", "a word ends with its closing quote"),
     ] {
-        let said = terminal.say(line);
-        assert!(said.starts_with("Invalid command: ") && said.contains(advice), "{line:?}: {said}");
+        let answer = terminal.say(line);
+        assert!(answer.starts_with("Invalid command: ") && answer.contains(advice), "{line:?}: {answer}");
     }
     assert_eq!(terminal.say("count"), "0");
     let many = alloc::vec!["count"; OPERATIONS_MAX].join("; ");

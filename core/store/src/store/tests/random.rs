@@ -58,7 +58,7 @@ fn random_request(random: &mut Random) -> Vec<u8> {
 }
 
 /// Restores a snapshot that is taken while the store goes on.
-fn restored(store: &mut Shop, random: &mut Random) -> Store {
+fn restored(store: &mut Rig, random: &mut Random) -> Store {
     let expected = store.store.clone();
     let mut copy = store.store.blank();
     store.store.snapshot_begin();
@@ -86,18 +86,18 @@ fn restored(store: &mut Shop, random: &mut Random) -> Store {
 fn every_state_can_be_read_until_it_is_compacted_also_from_a_snapshot() {
     for seed in 0..30 {
         let mut random = Random(ChaCha8Rng::seed_from_u64(seed));
-        let mut shop = Shop::default();
+        let mut rig = Rig::default();
         let mut states: BTreeMap<Revision, String> = BTreeMap::new();
         for step in 0..300 {
-            shop.log_time = shop.log_time + Span::millis(random.below(400));
-            states.insert(shop.store.revision(), state(&shop.store, Revision(0)));
-            shop.raw(&random_request(&mut random));
+            rig.log_time = rig.log_time + Span::millis(random.below(400));
+            states.insert(rig.store.revision(), state(&rig.store, Revision(0)));
+            rig.raw(&random_request(&mut random));
             if random.below(50) == 0 {
-                let revision = Revision(shop.store.revision().0.saturating_sub(random.below(50)));
-                shop.run(&[Operation::Compact { revision }]);
+                let revision = Revision(rig.store.revision().0.saturating_sub(random.below(50)));
+                rig.run(&[Operation::Compact { revision }]);
             }
             if step % 100 == 99 {
-                let mut copy = restored(&mut shop, &mut random);
+                let mut copy = restored(&mut rig, &mut random);
                 copy.taking = None;
                 let from = copy.history.compacted();
                 let known: Vec<_> = states.range(from..copy.revision()).collect();
@@ -108,9 +108,9 @@ fn every_state_can_be_read_until_it_is_compacted_also_from_a_snapshot() {
                 // States that came while the snapshot was taken were not recorded.
                 states.clear();
             }
-            let oldest = shop.store.history.compacted();
+            let oldest = rig.store.history.compacted();
             for (revision, expected) in states.range(oldest..) {
-                assert_eq!(state(&shop.store, *revision), *expected, "seed {seed}, revision {revision}");
+                assert_eq!(state(&rig.store, *revision), *expected, "seed {seed}, revision {revision}");
             }
         }
     }
@@ -118,14 +118,14 @@ fn every_state_can_be_read_until_it_is_compacted_also_from_a_snapshot() {
 
 #[test]
 fn a_busy_keys_old_revisions_are_found_quickly_and_correctly() {
-    let mut shop = Shop::default();
+    let mut rig = Rig::default();
     let last = 5_000;
     for value in 0..last {
         let at = Applied { index: Index(value), position: 0, log_time: Time::ZERO };
-        shop.store.apply(&at, &encode(&[put(b"k", value.to_string().as_bytes())]).unwrap(), &mut Vec::new());
+        rig.store.apply(&at, &encode(&[put(b"k", value.to_string().as_bytes())]).unwrap(), &mut Vec::new());
     }
     for value in (0..last).step_by(37).chain([last - 1]) {
         let revision = value + 2;
-        assert_eq!(state(&shop.store, Revision(revision)), format!("k={value}@2.{revision}.{}", value + 1));
+        assert_eq!(state(&rig.store, Revision(revision)), format!("k={value}@2.{revision}.{}", value + 1));
     }
 }

@@ -1,4 +1,4 @@
-//! A place in the queue for a lock, an election or a semaphore.
+//! A participant in the queue for a lock, an election or a semaphore.
 //!
 //! Each participant puts a key `NAME/<its lease in hexadecimal>` with its lease. The keys with the lowest create
 //! revisions hold the permits: one for a lock or an election. This is the layout of etcd's own locks and elections.
@@ -14,7 +14,7 @@
 
 use super::{
     Report,
-    requests::{Answer, PATIENCE, READ, Requests, Turn, Watcher, unexpected},
+    requests::{ATTEMPT_TIMEOUT, Answer, READ, Requests, Turn, Watcher, unexpected},
 };
 use crate::{
     Attach, By, Compare, Event, Found, Keys, List, Operation, Order, Pair, Part, Problem, Put, Range, Relation,
@@ -87,7 +87,7 @@ pub(super) fn name_in_use(name: &[u8], key: &[u8]) -> String {
     )
 }
 
-/// Proof of a place in the queue: the participant's key still exists, and was not created again.
+/// Proof of a position in the queue: the participant's key still exists, and was not created again.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Fence {
     pub key: Bytes,
@@ -102,23 +102,23 @@ impl Fence {
     }
 }
 
-/// The reason why a place cannot be obtained.
+/// The reason why a participant cannot wait any longer.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Obstacle {
+pub(super) enum WaitError {
     /// The lease has ended. With another one it can be tried again.
     LeaseEnded,
-    Failure(String),
+    Fatal(String),
 }
 
-/// A participant's place, from the first attempt to put its key.
+/// A participant, from the first attempt to put its key until it leaves the queue.
 #[derive(Clone, Debug)]
-pub(super) struct Place {
+pub(super) struct Waiter {
     target: Target,
-    /// The lease of its key. Without one, the place has to wait.
+    /// The lease of its key. Without one, it cannot enter the queue.
     lease: Option<LeaseId>,
     requests: Requests,
     /// The kind of the pending request, and the value that it writes.
-    asked: (Task, Bytes),
+    pending: (Task, Bytes),
     own: Option<OwnKey>,
     watcher: Watcher,
     /// The keys that are watched for deletion: those just ahead, or the claim's own key once it is held.
@@ -138,8 +138,8 @@ struct OwnKey {
     /// The queue may have changed since it was read.
     is_stale: bool,
     /// An attempt to replace the value may still take effect.
-    is_in_doubt: bool,
-    /// A new value that was refused while another attempt to write it was in doubt.
+    has_unknown_write: bool,
+    /// A new value that was refused while another attempt to write it had an unknown outcome.
     refused: Option<(Bytes, Refusal)>,
 }
 
@@ -147,7 +147,7 @@ impl OwnKey {
     fn new(pair: &Pair<'_>, value: Bytes) -> Self {
         let fence = Fence { key: Bytes::copy_from_slice(pair.key), token: pair.marks.created };
         let modified = pair.marks.modified;
-        Self { fence, value, modified, has_turn: false, is_stale: true, is_in_doubt: false, refused: None }
+        Self { fence, value, modified, has_turn: false, is_stale: true, has_unknown_write: false, refused: None }
     }
 
     fn is(&self, pair: &Pair<'_>) -> bool {
@@ -160,16 +160,16 @@ enum Task {
     /// Put the key, and read the queue.
     Enter,
     /// Read the queue.
-    Look,
+    Read,
     /// Replace the value of the key.
     Proclaim,
 }
 
-impl Place {
+impl Waiter {
     pub fn new(target: Target) -> Self {
-        let asked = (Task::Enter, Bytes::new());
+        let pending = (Task::Enter, Bytes::new());
         let (requests, watcher) = (Requests::new(1), Watcher::default());
-        Self { target, lease: None, requests, asked, own: None, watcher, watched: Vec::new(), is_disputed: false }
+        Self { target, lease: None, requests, pending, own: None, watcher, watched: Vec::new(), is_disputed: false }
     }
 
     /// Replaces the value of the key, as soon as its turn has come.
@@ -195,7 +195,7 @@ impl Place {
         self.lease?;
         match &self.own {
             None => Some(Task::Enter),
-            Some(own) if own.is_stale => Some(Task::Look),
+            Some(own) if own.is_stale => Some(Task::Read),
             Some(own) if own.has_turn && (own.refused.is_some() || own.value != self.target.value) => {
                 Some(Task::Proclaim)
             }
@@ -203,7 +203,7 @@ impl Place {
         }
     }
 
-    /// When [`Place::tend`] has something to send, unless it waits for an outcome.
+    /// When [`Waiter::send_due`] has something to send, unless it waits for an outcome.
     pub fn deadline(&self) -> Option<Time> {
         self.task().and_then(|_| self.requests.free_at())
     }
@@ -225,12 +225,12 @@ impl Place {
     }
 
     /// Sends the next request if it is due.
-    pub fn tend(&mut self, turn: &mut Turn) {
+    pub fn send_due(&mut self, turn: &mut Turn) {
         let Some(task) = self.task().filter(|_| self.requests.is_free(turn.now)) else { return };
-        let ask = if task == Task::Look { READ } else { Ask::Write };
+        let ask = if task == Task::Read { READ } else { Ask::Write };
         let payload = self.request(task);
-        self.asked = (task, self.target.value.clone());
-        self.requests.submit(turn, ask, payload, PATIENCE);
+        self.pending = (task, self.target.value.clone());
+        self.requests.submit(turn, ask, payload, ATTEMPT_TIMEOUT);
     }
 
     fn request(&self, task: Task) -> Bytes {
@@ -245,7 +245,7 @@ impl Place {
         let value = Some(&self.target.value[..]);
         let encode = |operation| Bytes::from(encode_list(&[operation]));
         match &self.own {
-            Some(own) if task == Task::Look => {
+            Some(own) if task == Task::Read => {
                 encode(Operation::Range(Range { created: (Revision(0), own.fence.token), ..queue }))
             }
             Some(own) => {
@@ -269,9 +269,9 @@ impl Place {
     }
 
     /// Processes an outcome, if it is that of the pending request.
-    pub fn complete(&mut self, turn: &mut Turn, request: OperationId, outcome: &Outcome) -> Result<(), Obstacle> {
+    pub fn complete(&mut self, turn: &mut Turn, request: OperationId, outcome: &Outcome) -> Result<(), WaitError> {
         let Some((_, answer)) = self.requests.complete(turn, request, outcome) else { return Ok(()) };
-        let (task, value) = self.asked.clone();
+        let (task, value) = self.pending.clone();
         if let (Task::Proclaim, Outcome::NotDone { why: WhyNotDone::Refused(refusal) }) = (task, outcome) {
             self.keep_value(turn, value, refusal.clone());
             return Ok(());
@@ -280,21 +280,21 @@ impl Place {
             Answer::Done(revision, crate::Outcome::Branch { outcomes, .. }) => (revision, outcomes),
             Answer::Done(revision, outcome) => (revision, vec![outcome]),
             Answer::Failed { unknown, .. } => {
-                self.own.iter_mut().for_each(|own| own.is_in_doubt |= unknown);
+                self.own.iter_mut().for_each(|own| own.has_unknown_write |= unknown);
                 return Ok(());
             }
-            Answer::Refused(Problem::NoLease(_)) => return Err(Obstacle::LeaseEnded),
-            Answer::Refused(problem) => return Err(Obstacle::Failure(problem.to_string())),
-            Answer::Hopeless(why) => return Err(Obstacle::Failure(why)),
+            Answer::Refused(Problem::NoLease(_)) => return Err(WaitError::LeaseEnded),
+            Answer::Refused(problem) => return Err(WaitError::Fatal(problem.to_string())),
+            Answer::Fatal(why) => return Err(WaitError::Fatal(why)),
         };
         match (task, &outcomes[..], &mut self.own) {
-            (Task::Look, [crate::Outcome::Found(queue)], _) => return self.read_queue(turn, revision, queue),
+            (Task::Read, [crate::Outcome::Found(queue)], _) => return self.read_queue(turn, revision, queue),
             (Task::Enter, [crate::Outcome::Written { .. }, crate::Outcome::Found(queue)], own) => {
                 *own = queue.first().map(|newest| OwnKey::new(&newest, value));
                 return self.read_queue(turn, revision, queue);
             }
             (Task::Proclaim, [crate::Outcome::Written { .. }], Some(own)) => {
-                (own.value, own.modified, own.is_in_doubt) = (value, revision, false);
+                (own.value, own.modified, own.has_unknown_write) = (value, revision, false);
                 turn.report(match own.refused.take() {
                     Some((_, why)) => Report::NotProclaimed { why },
                     None => Report::Proclaimed { revision },
@@ -302,7 +302,7 @@ impl Place {
             }
             // An earlier attempt has taken effect, or the key is not this claim's any more.
             (_, [crate::Outcome::Found(found)], _) => self.read_own(turn, found, &value),
-            _ => return Err(Obstacle::Failure(unexpected())),
+            _ => return Err(WaitError::Fatal(unexpected())),
         }
         Ok(())
     }
@@ -315,7 +315,7 @@ impl Place {
             *own = found.clone();
             return;
         }
-        (own.value, own.modified, own.is_in_doubt) = (found.value.clone(), found.modified, false);
+        (own.value, own.modified, own.has_unknown_write) = (found.value.clone(), found.modified, false);
         let (wanted, refusal) = match own.refused.take() {
             // The value that is there stays, whichever attempt has written it.
             Some((refused, why)) => {
@@ -341,7 +341,7 @@ impl Place {
         match own.refused.take() {
             // Even the value before was refused.
             Some((_, why)) => turn.report(Report::NotProclaimed { why }),
-            None if is_wanted && own.is_in_doubt => own.refused = Some((refused, why)),
+            None if is_wanted && own.has_unknown_write => own.refused = Some((refused, why)),
             None => turn.report(Report::NotProclaimed { why }),
         }
         if is_wanted {
@@ -350,14 +350,14 @@ impl Place {
     }
 
     /// Processes the newest keys of the queue up to the own one, in descending order, as they were at `revision`.
-    fn read_queue(&mut self, turn: &mut Turn, revision: Revision, queue: &Found<'_>) -> Result<(), Obstacle> {
+    fn read_queue(&mut self, turn: &mut Turn, revision: Revision, queue: &Found<'_>) -> Result<(), WaitError> {
         let is_own = |pair: &Pair<'_>| self.own.as_ref().is_some_and(|own| own.is(pair));
         if !queue.first().as_ref().is_some_and(is_own) {
             self.leave(turn);
             return Ok(());
         }
         if let Some(pair) = queue.pairs.items().find(|pair| pair.marks.lease == LeaseId::NONE) {
-            return Err(Obstacle::Failure(name_in_use(&self.target.name, pair.key)));
+            return Err(WaitError::Fatal(name_in_use(&self.target.name, pair.key)));
         }
         let is_disputed = queue.pairs.items().any(|pair| self.target.other_permits(pair.key).is_some());
         if is_disputed && queue.more && !self.is_disputed {
@@ -369,7 +369,7 @@ impl Place {
         let oldest = queue.pairs.items().last().expect("the own key is there");
         if let Some(other) = self.target.other_permits(oldest.key) {
             let (key, own) = (oldest.key.escape_ascii(), self.target.permits);
-            return Err(Obstacle::Failure(format!(
+            return Err(WaitError::Fatal(format!(
                 "the number of permits is {other} for the holder \"{key}\", but {own} here. \
                  Use the same number, or another name"
             )));
