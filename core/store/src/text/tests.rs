@@ -257,7 +257,7 @@ fn typing_errors_do_not_become_data() {
         ("; update a 1", "there is no command"),
         ("update a 1; ; get a", "there is no command"),
         ("update a 1; nonsense", "there is no \"nonsense\""),
-        ("update a 1\r", "the character '\\r' is not a space"),
+        ("update a\r 1", "the character '\\r' is not a space"),
         ("update a 1\tb", "the character '\\t' is not a space"),
         ("update a 1\u{a0}", "the character '\\u{a0}' is not a space"),
         ("update a 1\nupdate b 2", "this is more than one line"),
