@@ -10,7 +10,6 @@ mod remedies;
 mod text;
 
 use crate::{
-    member::LEARNER,
     members::{Member, leader_of, statuses},
     output::format_span,
     shell_commands::{find_listener, is_service, quoted},
@@ -19,7 +18,7 @@ use Check::{Compare, Own};
 use advice::{Advice, replace, replace_in_words, restart, start};
 use iosdb_core::{
     ids::NodeId,
-    message::{Report, Status, Storage},
+    message::{Report, Role, Status, Storage},
     time::Span,
 };
 use iosdb_server::conditions::{self, Condition, LAG_MAX, names, unreachable_peers};
@@ -321,7 +320,7 @@ fn cut_off(subject: &Subject<'_>) -> Option<Problem> {
         other.answer.as_ref().map_or(true, |report| {
             report.status.cluster != subject.status.cluster
                 || report.host.storage != Storage::Writable
-                || report.status.role == LEARNER
+                || report.status.role == Role::Learner
         })
     };
     let mut missing = subject.missing();

@@ -13,6 +13,7 @@ use iosdb_client::{ChangeError, Changed, Operator, ask_status};
 use iosdb_core::{
     ids::{DiskNonce, Index, NodeId, NodeSet},
     membership::{Addresses, Disk, Edit, Roster, Setting},
+    message::Role,
     quorum::QuorumSpec,
     time::Span,
 };
@@ -83,9 +84,6 @@ pub struct Move {
     #[arg(long)]
     force: bool,
 }
-
-/// The role of a member whose disk has no vote, in its status.
-pub const LEARNER: &str = "learner";
 
 pub fn run(global: &Global, command: &MemberCommand) -> Result<Exit, Failure> {
     let (wanted, force) = match command.clone() {
@@ -171,7 +169,7 @@ struct Row<'a> {
 fn list(global: &Global) -> Result<Exit, Failure> {
     let roster = operator(global)?.roster()?;
     let members = ask_all(global)?;
-    let voting = members.iter().filter_map(|member| member.status()).filter(|status| status.role != LEARNER);
+    let voting = members.iter().filter_map(|member| member.status()).filter(|status| status.role != Role::Learner);
     let commit_indexes = voting.map(|status| (status.node, status.commit_index)).collect();
     let rows = rows(&roster, &commit_indexes);
     if global.output == Some(Format::Json) {
@@ -193,7 +191,7 @@ fn rows<'a>(roster: &'a Roster, commit_indexes: &BTreeMap<NodeId, Index>) -> imp
     };
     let role = |id: &NodeId| if roster.leader == Some(*id) { "leader" } else { "voter" };
     let voters = roster.voters.iter().map(|(id, disk)| row(id, disk, role(id), commit_indexes.get(id).copied()));
-    let learners = roster.learners.iter().map(|(id, disk)| row(id, disk, LEARNER, disk.commit_index));
+    let learners = roster.learners.iter().map(|(id, disk)| row(id, disk, Role::Learner.name(), disk.commit_index));
     let mut all: Vec<Row<'a>> = voters.chain(learners).collect();
     all.sort_by_key(|row| row.id);
     all.into_iter()

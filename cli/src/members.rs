@@ -10,7 +10,7 @@ use crate::{
 use iosdb_client::{AskError, WRONG_PORT, ask};
 use iosdb_core::{
     ids::{ClusterId, Epoch, NodeId},
-    message::{ClientRequest, ClientResponse, Launch, Report, Status, is_address},
+    message::{ClientRequest, ClientResponse, Launch, Report, Role, Status, is_address},
     time::{Span, Time},
 };
 use iosdb_net::{
@@ -192,7 +192,7 @@ pub fn statuses(members: &[Member]) -> impl Iterator<Item = &Status> {
 
 /// The leader of this cluster. If several members claim to lead, the one with the highest view.
 pub fn leader_of(members: &[Member], cluster: ClusterId) -> Option<&Member> {
-    let leads = |status: &&Status| status.role == "leader" && status.cluster == Some(cluster);
+    let leads = |status: &&Status| status.role == Role::Leader && status.cluster == Some(cluster);
     let view = |member: &&Member| member.status().filter(leads).map(|status| status.view);
     members.iter().filter(|member| view(member).is_some()).max_by_key(view)
 }

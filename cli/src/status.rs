@@ -94,7 +94,7 @@ impl StatusReport<'_> {
         vec![
             status.node.to_string(),
             member.endpoint.clone(),
-            status.role.clone(),
+            status.role.to_string(),
             status.view.to_string(),
             status.leader.map_or_else(|| "none".to_owned(), |leader| leader.to_string()),
             status.commit_index.to_string(),
@@ -141,7 +141,7 @@ impl StatusReport<'_> {
             "node": status.node.0,
             "incarnation": status.incarnation.0,
             "cluster": status.cluster.map(|cluster| cluster.to_string()),
-            "role": status.role,
+            "role": status.role.name(),
             "view": status.view.to_string(),
             "leader": status.leader.map(|leader| leader.0),
             "members": status.members.iter().map(|node| node.0).collect::<Vec<_>>(),

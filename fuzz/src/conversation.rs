@@ -23,7 +23,7 @@ use iosdb_core::{
     ids::{ConnectionId, DiskNonce, Epoch, NodeId, Revision, Sequence, SessionId},
     interface::Input,
     journal,
-    message::{ClientRequest, ClientResponse, PeerMessage},
+    message::{ClientRequest, ClientResponse, PeerMessage, Role},
     options::Seal,
     time::Span,
     wire::{Encoder, Framed, decode_frame},
@@ -118,7 +118,7 @@ impl Scene {
                 scene.members[usize::from(node)].feed(Input::Link { peer: NodeId(peer), up: true });
             }
         }
-        let leads = |member: &Member| member.node().status().role == "leader";
+        let leads = |member: &Member| member.node().status().role == Role::Leader;
         while !scene.members.iter().any(leads) {
             scene.run();
             scene.members.iter_mut().for_each(Member::pass_time);

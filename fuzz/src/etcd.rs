@@ -6,7 +6,7 @@ use http::Response;
 use iosdb_core::{
     ids::{ClusterId, ConnectionId, Incarnation, Index, NodeId, Revision, SessionId, View},
     interface::Input,
-    message::{ClientRequest, ClientResponse, Status},
+    message::{ClientRequest, ClientResponse, Role, Status},
     service::{Access, Applied, Service},
     time::{Span, Time},
 };
@@ -79,7 +79,7 @@ fn member(revision: Revision) -> MemberStatus {
         node: NodeId(0),
         incarnation: Incarnation(1),
         cluster: Some(ClusterId(1)),
-        role: "leader".to_owned(),
+        role: Role::Leader,
         view,
         leader: Some(NodeId(0)),
         members: vec![NodeId(0)],

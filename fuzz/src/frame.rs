@@ -6,7 +6,7 @@ use iosdb_core::{
     ids::{ClusterId, Digest, DiskNonce, Incarnation, Index, NodeId, Revision, Sequence, SessionId, View},
     message::{
         ClientRequest, ClientResponse, ClusterFacts, Hello, PeerMessage, Promise, PromiseEntry, Refusal, RequestKey,
-        Status, Unknown,
+        Role, Status, Unknown,
     },
     time::{Span, Time},
     wire::{
@@ -181,7 +181,7 @@ pub fn client_samples() -> Vec<(&'static str, Vec<u8>)> {
         node: NodeId(0),
         incarnation: Incarnation(4),
         cluster: Some(ClusterId(5)),
-        role: "follower".to_string(),
+        role: Role::Follower,
         view: VIEW,
         leader: Some(NodeId(1)),
         members: vec![NodeId(0), NodeId(1), NodeId(2)],

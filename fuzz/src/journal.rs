@@ -11,7 +11,7 @@ use iosdb_core::{
     ids::{ConnectionId, DiskNonce, Index, NodeId, Sequence, SessionId, View},
     interface::{DiskResult, FileId, Input, Output},
     journal::{self, Journal, JournalError, Record, Recovered},
-    message::ClientRequest,
+    message::{ClientRequest, Role},
     options::Seal,
     time::{Span, Time},
 };
@@ -265,7 +265,7 @@ pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
 fn snapshotted(fresh: Directory) -> Directory {
     let mut member = Member::open(owner(Seal::Lazy), fresh).expect("a fresh directory opens");
     member.settle();
-    while member.node().status().role != "leader" {
+    while member.node().status().role != Role::Leader {
         member.pass_time();
     }
     let session = SessionId { index: Index(1), position: 0 };

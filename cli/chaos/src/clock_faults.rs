@@ -12,7 +12,7 @@ use crate::{
 use iosdb_client::ask;
 use iosdb_core::{
     ids::NodeId,
-    message::ClientRequest,
+    message::{ClientRequest, Role},
     time::{Span, Time},
 };
 use rand::Rng;
@@ -95,7 +95,7 @@ fn step_downs(cluster: &TestCluster, id: u8) -> usize {
 }
 
 fn log_time(cluster: &TestCluster, id: u8) -> Option<Time> {
-    cluster.members.get(id).status().filter(|status| status.role == "leader").map(|status| status.log_time)
+    cluster.members.get(id).status().filter(|status| status.role == Role::Leader).map(|status| status.log_time)
 }
 
 /// Transfers the leadership to a member; returns false if it does not succeed in time.

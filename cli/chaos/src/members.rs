@@ -11,7 +11,7 @@ use iosdb::{
 use iosdb_client::{ask, ask_status};
 use iosdb_core::{
     ids::{DiskNonce, NodeId},
-    message::{ClientRequest, ClientResponse, Status},
+    message::{ClientRequest, ClientResponse, Role, Status},
     time::Span,
 };
 use iosdb_server::server;
@@ -120,7 +120,7 @@ impl Members {
 
     /// The leader. If several members claim to lead, the one with the highest view.
     pub fn leader(&self) -> Option<u8> {
-        let leading = self.all.iter().filter_map(Member::status).filter(|status| status.role == "leader");
+        let leading = self.all.iter().filter_map(Member::status).filter(|status| status.role == Role::Leader);
         leading.max_by_key(|status| status.view).map(|status| status.node.0)
     }
 

@@ -25,7 +25,7 @@ use iosdb_client::{SnapshotCopy, find_cluster};
 use iosdb_core::{
     configuration::{Configuration, ConfigurationDraft},
     ids::{ClusterId, Revision},
-    message::Status,
+    message::{Role, Status},
     service::Access,
     time::Span,
 };
@@ -181,7 +181,7 @@ fn sources(global: &Global, cluster: ClusterId, revision: Revision) -> Result<Ve
     let source = |Member { endpoint, answer, .. }| Some(Source { endpoint, status: answer.ok()?.status });
     let mut sources: Vec<Source> = members::ask_all(global)?.into_iter().filter_map(source).collect();
     sources.retain(|source| source.status.cluster == Some(cluster) && source.status.revision >= revision);
-    sources.sort_by_key(|source| (source.status.role == "leader", Reverse(source.status.applied)));
+    sources.sort_by_key(|source| (source.status.role == Role::Leader, Reverse(source.status.applied)));
     Ok(sources)
 }
 

@@ -3,7 +3,7 @@
 use crate::members::{Member, StartInfo};
 use iosdb_core::{
     ids::{ClusterId, Incarnation, Index, NodeId, Revision, View},
-    message::{Filled, Host, Launch, Report, Status},
+    message::{Filled, Host, Launch, Report, Role, Status},
     time::{Span, Time},
 };
 
@@ -28,7 +28,7 @@ pub fn member(id: u8, change: impl FnOnce(&mut Report)) -> Member {
         node: NodeId(id),
         incarnation: Incarnation(1),
         cluster: Some(ClusterId(7)),
-        role: if id == 0 { "leader" } else { "follower" }.to_owned(),
+        role: if id == 0 { Role::Leader } else { Role::Follower },
         view: View { round: 1, node: NodeId(0) },
         leader: Some(NodeId(0)),
         members: nodes.clone(),

@@ -54,9 +54,7 @@ fn every_present_problem_comes_with_advice() {
     check(true, "no link to n0: start the stopped members", |report| {
         (report.status.leader, report.status.reachable) = (None, vec![NodeId(1)]);
     });
-    check(true, "`ios member replace 1 --endpoints 127.0.0.1:8080`", |report| {
-        report.status.role = "learner".to_owned()
-    });
+    check(true, "`ios member replace 1 --endpoints 127.0.0.1:8080`", |report| report.status.role = Role::Learner);
     check(true, "lost records", |report| report.status.log_incomplete = true);
     check(true, "--data /d/n1 --join 127.0.0.1:8080 --replace`", |report| report.status.unknown = 1);
     check(true, "it has no link to n0", |report| report.status.reachable = vec![NodeId(1)]);
@@ -69,7 +67,7 @@ fn every_present_problem_comes_with_advice() {
 #[test]
 fn a_disk_without_a_vote_is_not_taken_for_a_broken_network() {
     let alone = |report: &mut Report| report.status.reachable = vec![NodeId(0)];
-    let said = said(&[member(0, alone), member(1, |report| report.status.role = LEARNER.to_owned())]);
+    let said = said(&[member(0, alone), member(1, |report| report.status.role = Role::Learner)]);
     assert!(matches!(&said[..], [(true, one)] if one.contains("has no vote yet")), "{said:?}");
 }
 

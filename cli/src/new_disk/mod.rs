@@ -14,7 +14,7 @@ use crate::{
     cluster::{edit, in_force},
     config::{ClusterFile, Replace},
     exit::{Exit, Failure},
-    member::{LEARNER, describe},
+    member::describe,
     members::{ask_all, leader, statuses},
     options::{Global, Serve},
     serve_command::ServeCommand,
@@ -24,7 +24,7 @@ use iosdb_core::{
     configuration::Configuration,
     ids::{NodeId, NodeSet},
     membership::Edit,
-    message::Status,
+    message::{Role, Status},
     time::Span,
 };
 use iosdb_net::clock::Clock;
@@ -126,9 +126,9 @@ impl NewDisk {
             pause(PAUSE);
             // A member that is busy or stops does not answer. The next turn asks again.
             let Ok(own) = ask_status(self.address.as_str(), self.global.timeout) else { continue };
-            match own.role.as_str() {
-                "opening" | "founding" | "stopping" => continue,
-                LEARNER => {}
+            match own.role {
+                Role::Opening | Role::Founding | Role::Stopping => continue,
+                Role::Learner => {}
                 _ => break,
             }
             let asked = match self.wait {

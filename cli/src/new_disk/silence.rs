@@ -4,10 +4,9 @@
 //! the new disk asks the others again and again, and counts only the time that it has observed without a gap. The true
 //! silence may be longer than this.
 
-use crate::member::LEARNER;
 use iosdb_core::{
     ids::{NodeId, NodeSet},
-    message::Status,
+    message::{Role, Status},
     quorum::QuorumSystem,
     time::{Span, Time},
 };
@@ -34,7 +33,7 @@ impl Observation {
             if other.reachable.contains(&own.node) {
                 return Self::HeardBy(other.node);
             }
-            if other.role != LEARNER {
+            if other.role != Role::Learner {
                 witnesses.insert(other.node);
             }
         }
@@ -100,6 +99,6 @@ mod tests {
         assert_eq!(observe(|_| ()), Silent);
         assert_eq!(observe(|other| other.reachable.push(NodeId(2))), HeardBy(NodeId(1)));
         assert_eq!(observe(|other| other.cluster = Some(ClusterId(8))), NoQuorum);
-        assert_eq!(observe(|other| other.role = LEARNER.to_owned()), NoQuorum);
+        assert_eq!(observe(|other| other.role = Role::Learner), NoQuorum);
     }
 }

@@ -6,6 +6,7 @@ use crate::fixture::{
     eventually,
     http::get,
 };
+use iosdb_core::message::Role;
 use rustix::process::Signal;
 use std::{
     fs,
@@ -124,7 +125,7 @@ fn leaders_that_stall_again_and_again_are_election_trouble() {
     for _ in 0..8 {
         let stalled = cluster.leader();
         cluster.signal(stalled, Signal::STOP);
-        let leads = |id| id != stalled && cluster.status(id).is_some_and(|status| status.role == "leader");
+        let leads = |id| id != stalled && cluster.status(id).is_some_and(|status| status.role == Role::Leader);
         eventually("another member leads", || (0..3).any(leads));
         cluster.signal(stalled, Signal::CONT);
         cluster.ios(&["health", "--wait"]);

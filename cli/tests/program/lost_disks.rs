@@ -5,6 +5,7 @@ use crate::fixture::{
     members::{listed, voters},
     shell,
 };
+use iosdb_core::message::Role;
 use iosdb_server::directory::Directory;
 use std::{fs, time::Duration};
 
@@ -64,7 +65,7 @@ fn a_disk_that_was_replaced_does_not_ask_for_its_vote() {
     fs::remove_dir_all(cluster.data(id)).unwrap();
     fs::rename(&old, cluster.data(id)).unwrap();
     cluster.start_new_disk(id, &["--replace"]);
-    eventually("the old disk follows", || cluster.status(id).is_some_and(|status| status.role == "learner"));
+    eventually("the old disk follows", || cluster.status(id).is_some_and(|status| status.role == Role::Learner));
     // Several times as long as a new disk needs.
     std::thread::sleep(Duration::from_secs(3));
     assert_eq!(cluster.log(id).matches("which may be destroyed").count(), 1);
@@ -88,7 +89,7 @@ fn errors_about_lost_data_end_with_the_command_that_replaces_the_disk() {
     assert!(advice(&[]).starts_with("mv "));
     fs::remove_file(cluster.data(lost).join("identity")).unwrap();
     let _replacement = shell(&advice(&[]));
-    eventually("the new disk votes", || cluster.status(lost).is_some_and(|status| status.role == "follower"));
+    eventually("the new disk votes", || cluster.status(lost).is_some_and(|status| status.role == Role::Follower));
 }
 
 #[test]

@@ -8,7 +8,7 @@ use iosdb_core::{
     ids::{ConnectionId, DiskNonce, Index, NodeId, Sequence, SessionId},
     interface::{Input, Output},
     journal::{self, Journal},
-    message::{ClientRequest, ClientResponse, PeerMessage, RequestKey},
+    message::{ClientRequest, ClientResponse, PeerMessage, RequestKey, Role},
     options::{Options, Persistence},
     ram_disk::RamDisk,
     replica::{
@@ -110,7 +110,7 @@ impl ReplicaCluster {
                 }
             }
         }
-        while !self.members.iter().any(|member| member.replica.role_name() == "leader") {
+        while !self.members.iter().any(|member| member.replica.role() == Role::Leader) {
             self.exchange();
             self.now = self.members.iter().map(|member| member.replica.deadline(self.now, None)).min().expect("three");
             for member in &mut self.members {
@@ -118,7 +118,7 @@ impl ReplicaCluster {
             }
         }
         self.exchange();
-        let leads = |member: &Member| member.replica.role_name() == "leader";
+        let leads = |member: &Member| member.replica.role() == Role::Leader;
         self.leader = self.members.iter().position(leads).expect("just seen");
     }
 
@@ -212,12 +212,12 @@ impl NodeCluster {
                 cluster.feed(node, Input::Link { peer: NodeId(peer), up: true });
             }
         }
-        while !cluster.nodes.iter().any(|node| node.status().role == "leader") {
+        while !cluster.nodes.iter().any(|node| node.status().role == Role::Leader) {
             cluster.exchange();
             cluster.pass_time();
         }
         cluster.exchange();
-        let leads = |node: &Node<Store>| node.status().role == "leader";
+        let leads = |node: &Node<Store>| node.status().role == Role::Leader;
         cluster.leader = cluster.nodes.iter().position(leads).expect("just seen");
         cluster.feed(
             cluster.leader,

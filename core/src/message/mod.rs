@@ -18,4 +18,4 @@ pub use peer::{
     AcceptDigest, ForwardOutcome, ForwardTerms, Hello, LinkRefusal, PeerMessage, Probe, Promise, PromiseEntry,
     Standing, Unknown,
 };
-pub use report::{Alarm, AlarmKind, Certificate, Filled, Host, Launch, Refusals, Report, Status, Storage, Usage};
+pub use report::{Alarm, AlarmKind, Certificate, Filled, Host, Launch, Refusals, Report, Role, Status, Storage, Usage};

@@ -8,6 +8,53 @@ use alloc::{collections::BTreeMap, string::String, vec::Vec};
 use core::fmt;
 use serde::{Deserialize, Serialize};
 
+/// The part that a node plays in its cluster at the moment.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub enum Role {
+    /// It makes its new incarnation durable.
+    Opening,
+    /// It waits for the other first members of a new cluster.
+    Founding,
+    /// It follows the log without a vote.
+    Learner,
+    Follower,
+    /// It runs a pre-vote.
+    PreCandidate,
+    Candidate,
+    /// It has won an election, and commits the entries of earlier views before it accepts requests.
+    Recovering,
+    Leader,
+    Stopping,
+}
+
+impl Role {
+    pub const ALL: [Role; 9] = {
+        use Role::*;
+        [Opening, Founding, Learner, Follower, PreCandidate, Candidate, Recovering, Leader, Stopping]
+    };
+
+    /// The name that operators see.
+    pub fn name(self) -> &'static str {
+        match self {
+            Role::Opening => "opening",
+            Role::Founding => "founding",
+            Role::Learner => "learner",
+            Role::Follower => "follower",
+            Role::PreCandidate => "pre-candidate",
+            Role::Candidate => "candidate",
+            Role::Recovering => "recovering",
+            Role::Leader => "leader",
+            Role::Stopping => "stopping",
+        }
+    }
+}
+
+impl fmt::Display for Role {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.name())
+    }
+}
+
 /// The status of a node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Status {
@@ -16,8 +63,7 @@ pub struct Status {
     pub incarnation: Incarnation,
     /// The cluster's id, once it is founded.
     pub cluster: Option<ClusterId>,
-    /// One of opening, founding, learner, follower, pre-candidate (pre-vote), candidate, recovering, leader, stopping.
-    pub role: String,
+    pub role: Role,
     /// The highest view that it has promised.
     pub view: View,
     /// The leader that it follows, or itself.

@@ -28,7 +28,7 @@ use crate::{
     interface::{CloseReason, Fault, Ignored, Input, Note, Output, ReadDisk, Timer},
     journal::{Entered, Journal, JournalError, Recovered, SnapshotSeal, Ticket},
     membership::{Addresses, Roster},
-    message::{ClientRequest, Filled, Host, InForce, LinkRefusal, Report, Status, Voters},
+    message::{ClientRequest, Filled, Host, InForce, LinkRefusal, Report, Role, Status, Voters},
     options::{BadOption, NodeConfig},
     replica::{
         Replica, choice,
@@ -43,7 +43,7 @@ use crate::{
 };
 use alloc::{
     collections::{BTreeMap, BTreeSet},
-    string::{String, ToString},
+    string::String,
     vec::Vec,
 };
 use announcements::Announcements;
@@ -386,15 +386,15 @@ impl<S: Service> Node<S> {
     /// The status that clients and operators see.
     pub fn status(&self) -> Status {
         let role = match self.phase {
-            Phase::Opening => "opening",
-            Phase::Running => self.replica.role_name(),
-            Phase::HandingOver | Phase::Stopping | Phase::Retiring { .. } | Phase::Stopped => "stopping",
+            Phase::Opening => Role::Opening,
+            Phase::Running => self.replica.role(),
+            Phase::HandingOver | Phase::Stopping | Phase::Retiring { .. } | Phase::Stopped => Role::Stopping,
         };
         Status {
             node: self.config.node,
             incarnation: self.replica.incarnation(),
             cluster: self.replica.cluster(),
-            role: role.to_string(),
+            role,
             view: self.replica.promised(),
             leader: self.replica.leader(),
             members: self.configuration().members().to_vec(),

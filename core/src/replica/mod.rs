@@ -85,7 +85,7 @@ use crate::{
     interface::{Fault, Ignored, Note, StepDown},
     journal::{Record, Recovered, Ticket},
     level,
-    message::{Launch, PeerMessage, Refusal, RequestKey},
+    message::{self, Launch, PeerMessage, Refusal, RequestKey},
     options::{NodeConfig, Options},
     time::{Span, Time},
 };
@@ -495,15 +495,15 @@ impl Replica {
     }
 
     /// The role as shown in the node's status.
-    pub fn role_name(&self) -> &'static str {
+    pub fn role(&self) -> message::Role {
         match &self.role {
-            _ if !self.is_running() => "founding",
-            _ if !self.links.votes() => "learner",
-            Role::Follower => "follower",
-            Role::PreCandidate(_) => "pre-candidate",
-            Role::Candidate(_) => "candidate",
-            Role::Leader(leader) if leader.opened => "leader",
-            Role::Leader(_) => "recovering",
+            _ if !self.is_running() => message::Role::Founding,
+            _ if !self.links.votes() => message::Role::Learner,
+            Role::Follower => message::Role::Follower,
+            Role::PreCandidate(_) => message::Role::PreCandidate,
+            Role::Candidate(_) => message::Role::Candidate,
+            Role::Leader(leader) if leader.opened => message::Role::Leader,
+            Role::Leader(_) => message::Role::Recovering,
         }
     }
 

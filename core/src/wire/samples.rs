@@ -278,7 +278,7 @@ pub(super) fn responses() -> Vec<ClientResponse> {
         node: NodeId(0),
         incarnation: Incarnation(4),
         cluster: Some(ClusterId(5)),
-        role: "leader".into(),
+        role: Role::Leader,
         view: VIEW,
         leader: Some(NodeId(2)),
         members: vec![NodeId(0), NodeId(1), NodeId(2)],

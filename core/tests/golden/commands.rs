@@ -64,7 +64,7 @@ use iosdb_core::{
     ids::{Index, NodeId, OpId, Sequence},
     interface::{DiskError, DiskResult, Input},
     membership::{Addresses, Disk, Edit, EditError, Setting},
-    message::ClientRequest,
+    message::{ClientRequest, Role},
     service::Access,
     time::Span,
 };
@@ -475,7 +475,7 @@ fn elect(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
         cluster.now = cluster.now + cluster.options.election_timeout.times(2);
         for _ in 0..100 {
             cluster.settle()?;
-            if cluster.node(id)?.status().role == "leader" {
+            if cluster.node(id)?.status().role == Role::Leader {
                 cluster.take_lines();
                 return Ok(());
             }

@@ -10,7 +10,7 @@ use iosdb_core::{
     ids::{ConnectionId, NodeId},
     interface::{DiskAction, FileId, Input, Output},
     level,
-    message::ClientRequest,
+    message::{ClientRequest, Role},
     options::Options,
     ram_disk::RamDisk,
     time::Time,
@@ -74,7 +74,7 @@ fn run(node: &mut Node<Store>, disk: &mut RamDisk, is_done: impl Fn(&Node<Store>
 }
 
 fn leads(node: &Node<Store>) -> bool {
-    node.status().role == "leader"
+    node.status().role == Role::Leader
 }
 
 /// The format of the identity that this action writes.

@@ -2,7 +2,7 @@
 
 use iosdb_core::{
     ids::{NodeId, Revision},
-    message::{Status, Storage, Usage},
+    message::{Role, Status, Storage, Usage},
 };
 
 /// The state of the member, which the driver passes to every [turn](crate::Gateway::turn).
@@ -25,7 +25,7 @@ impl MemberStatus {
 
     /// Whether it follows the log without a vote. It then forwards no requests to the leader.
     pub(crate) fn is_learner(&self) -> bool {
-        self.status.role == "learner"
+        self.status.role == Role::Learner
     }
 
     pub(crate) fn cluster_id(&self) -> u64 {

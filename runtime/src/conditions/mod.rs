@@ -10,7 +10,7 @@ pub(crate) use monitor::Monitor;
 use crate::disk::{SLOW_SYNC, STALLED_AFTER};
 use iosdb_core::{
     ids::NodeId,
-    message::{Certificate, Filled, Host, Report, Status, Storage},
+    message::{Certificate, Filled, Host, Report, Role, Status, Storage},
 };
 
 /// Entries by which a member may lag: the widest window.
@@ -168,7 +168,10 @@ fn bootstrapping(Report { status, .. }: &Report) -> Option<String> {
 
 fn learner(Report { status, .. }: &Report) -> Option<String> {
     let is_member = status.members.contains(&status.node);
-    when(status.role == "learner", if is_member { "its disk is new and has no vote yet" } else { "it is not a member" })
+    when(
+        status.role == Role::Learner,
+        if is_member { "its disk is new and has no vote yet" } else { "it is not a member" },
+    )
 }
 
 fn no_leader(Report { status, .. }: &Report) -> Option<String> {

@@ -6,7 +6,7 @@ use iosdb_core::{
     histogram::Latencies,
     ids::{ClusterId, Incarnation, Index, NodeId, Revision, View},
     interface::Note,
-    message::{ClientRequest, Filled, Host, Report, Status, Storage},
+    message::{ClientRequest, Filled, Host, Report, Role, Status, Storage},
     options::Options,
 };
 use mio::{Events, Poll, Waker};
@@ -24,7 +24,7 @@ fn status(change: impl FnOnce(&mut Status)) -> Status {
         node: NodeId(1),
         incarnation: Incarnation(2),
         cluster: Some(ClusterId(7)),
-        role: "follower".to_owned(),
+        role: Role::Follower,
         view: View { round: 3, node: NodeId(0) },
         leader: Some(NodeId(0)),
         members: vec![NodeId(0), NodeId(1)],
@@ -324,8 +324,8 @@ fn readiness_reports_the_failed_check() {
         "[-]leader-heard failed: no link to n0\n[+]caught-up ok\n[+]writable ok\n[+]committing ok\n\
          not ready: leader-heard\n",
     );
-    check(|side| side.status.role = "stopping".to_owned(), "[-]running failed: the node is stopping\n");
-    check(|side| side.status.role = "learner".to_owned(), "[-]running failed: the node is learner\n");
+    check(|side| side.status.role = Role::Stopping, "[-]running failed: the node is stopping\n");
+    check(|side| side.status.role = Role::Learner, "[-]running failed: the node is learner\n");
     check(|side| side.lag = Some(4097), "[-]caught-up failed: it is 4097 entries behind\n");
     check(|side| side.lag = None, "[-]caught-up failed: it is behind, and waits for a snapshot\n");
     check(|side| side.storage = Storage::Full, "[-]writable failed: its disk is full, so it stores nothing new\n");
@@ -364,7 +364,7 @@ fn probes_take_the_names_and_parameters_of_etcd() {
     assert_eq!(side.get("/livez?verbose=1").1, "[+]serializable_read ok\nok\n");
     assert_eq!(side.get("/livez?verbose&exclude=serializable_read").1, "ok\n");
     assert_eq!(side.get("/readyz/non_learner?verbose").1, "[+]non_learner ok\nok\n");
-    (side.status.role, side.status.unknown, side.lag) = ("learner".to_owned(), 1, None);
+    (side.status.role, side.status.unknown, side.lag) = (Role::Learner, 1, None);
     assert_eq!((side.get("/readyz/non_learner").0, side.get("/readyz/data_corruption").0), (503, 503));
 }
 

@@ -1,7 +1,7 @@
 //! The health checks behind `/readyz` and `/health`.
 
 use crate::conditions::{self, Condition};
-use iosdb_core::message::{AlarmKind, Report, Status};
+use iosdb_core::message::{AlarmKind, Report, Role, Status};
 
 /// One condition of readiness.
 pub(super) struct Check {
@@ -14,9 +14,9 @@ pub(super) struct Check {
 pub(super) fn readiness(report: &Report) -> [Check; 6] {
     let Status { role, leader, node, reachable, .. } = &report.status;
     // A learner has no vote. If it were ready, a rolling restart would stop another member, and lose the quorum.
-    let runs = !matches!(role.as_str(), "opening" | "founding" | "learner" | "stopping");
+    let runs = !matches!(role, Role::Opening | Role::Founding | Role::Learner | Role::Stopping);
     let hears = leader.is_none_or(|leader| leader == *node || reachable.contains(&leader));
-    let recovers = *leader == Some(*node) && role == "recovering";
+    let recovers = *leader == Some(*node) && *role == Role::Recovering;
     let check = |name, holds: bool, why: String| Check { name, failed: (!holds).then_some(why) };
     let silent = leader.map_or("there is no leader to hear from".to_owned(), |leader| format!("no link to {leader}"));
     let disk = [

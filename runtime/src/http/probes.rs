@@ -7,7 +7,7 @@ use super::{
     response::Response,
 };
 use http::Uri;
-use iosdb_core::message::Report;
+use iosdb_core::message::{Report, Role};
 
 const DATA_CORRUPTION: &str = "data_corruption";
 const SERIALIZABLE_READ: &str = "serializable_read";
@@ -18,7 +18,7 @@ const NON_LEARNER: &str = "non_learner";
 fn group(check: &Check, report: &Report) -> Option<&'static str> {
     let status = &report.status;
     match check.name {
-        "running" if status.role == "learner" => Some(NON_LEARNER),
+        "running" if status.role == Role::Learner => Some(NON_LEARNER),
         "caught-up" if status.log_incomplete || status.unknown > 0 => Some(DATA_CORRUPTION),
         "writable" => None,
         _ => Some(LINEARIZABLE_READ),

@@ -4,7 +4,7 @@ use super::{Registry, seconds};
 use crate::conditions;
 use iosdb_core::{
     histogram::{Histogram, Latencies},
-    message::{Refusals, Report, Storage},
+    message::{Refusals, Report, Role, Storage},
 };
 use prometheus_client::{
     encoding::{EncodeMetric, MetricEncoder, NoLabelSet},
@@ -20,19 +20,6 @@ pub(crate) struct MemberStatus {
     /// The refusals since the start.
     pub(crate) refusals: Refusals,
 }
-
-/// All roles: the name in the status, and the name in metrics.
-const ROLES: [(&str, &str); 9] = [
-    ("opening", "opening"),
-    ("founding", "founding"),
-    ("learner", "learner"),
-    ("follower", "follower"),
-    ("pre-candidate", "pre_candidate"),
-    ("candidate", "candidate"),
-    ("recovering", "recovering"),
-    ("leader", "leader"),
-    ("stopping", "stopping"),
-];
 
 /// Name, value and help text. A name that ends with `_total` is that of a counter, any other that of a gauge.
 type Row = (&'static str, fn(&MemberStatus) -> u64, &'static str);
@@ -117,7 +104,8 @@ impl MemberStatus {
         let help = "The id of the cluster, as a label. It should be equal at all members";
         page.labeled("ios_cluster_info", help, "cluster_id", [(cluster, flag(true))]);
         let help = "1 for the role that this member has, 0 for all others. One member should be the leader";
-        page.labeled("ios_role", help, "role", ROLES.map(|(role, name)| (name, flag(role == status.role))));
+        let label = |role: Role| if role == Role::PreCandidate { "pre_candidate" } else { role.name() };
+        page.labeled("ios_role", help, "role", Role::ALL.map(|role| (label(role), flag(role == status.role))));
         let conditions = conditions::ALL.iter().map(|it| (it.name, flag(it.describe(report).is_some())));
         let help = "1 while the member has the condition with this name, such as `disk-full`. The runbook lists them";
         page.labeled("ios_condition", help, "name", conditions);

@@ -12,6 +12,7 @@ use crate::{
 };
 use iosdb_core::{
     ids::{ConnectionId, Revision},
+    message::Role,
     time::Span,
 };
 use prost::Message;
@@ -292,7 +293,7 @@ fn one_turn_decompresses_only_a_share() {
 #[test]
 fn a_learner_refuses_what_it_cannot_serve() {
     let mut world = World::new();
-    world.role = "learner";
+    world.role = Role::Learner;
     let mut read = |serializable| world.range(&RangeRequest { key: bytes("a"), serializable, ..Default::default() });
     assert!(read(true).is_ok());
     assert_eq!(read(false), failure(14, "etcdserver: rpc not supported for learner"));

@@ -27,7 +27,7 @@ use iosdb_core::{
     batch::Batch,
     configuration::Configuration,
     ids::{ConnectionId, Digest, Epoch, NodeId, NodeSet, View},
-    message::{ClientRequest, ClientResponse, PeerMessage, Refusal, RequestKey, Status},
+    message::{ClientRequest, ClientResponse, PeerMessage, Refusal, RequestKey, Role, Status},
     options::{Delegate, Options},
     time::{Span, Time},
 };
@@ -324,7 +324,7 @@ impl World {
         for process in &self.processes {
             let status = process.node.as_ref().filter(|_| !process.paused).map(|node| node.status());
             // Nobody is elected before the cluster is founded.
-            let is_founded = |status: &Status| status.view > View::ZERO && status.role != "founding";
+            let is_founded = |status: &Status| status.view > View::ZERO && status.role != Role::Founding;
             let has_all = |status: &Status| !status.log_incomplete && status.unknown == 0 && !has_lost_state(status);
             let is_well = status.as_ref().is_some_and(|status| is_founded(status) && has_all(status))
                 && process.impairment == Impairment::default()
@@ -346,7 +346,7 @@ impl World {
             let follows = |status: &&Status| (status.view, status.leader) == (leader.view, Some(leader.node));
             running.iter().filter(follows).map(|status| status.node).collect()
         };
-        let in_office = |status: &&Status| status.role == "leader" && quorums.has_phase2_quorum(followers(status));
+        let in_office = |status: &&Status| status.role == Role::Leader && quorums.has_phase2_quorum(followers(status));
         if let Some(leader) = running.iter().find(in_office) {
             self.availability.office = (Some(leader.node), now);
             for id in followers(leader).iter() {
@@ -362,7 +362,7 @@ impl World {
         let (leader, seen) = self.availability.office;
         if now.since(seen) > bound {
             let state: Vec<(NodeId, &str, View)> =
-                running.iter().map(|status| (status.node, status.role.as_str(), status.view)).collect();
+                running.iter().map(|status| (status.node, status.role.name(), status.view)).collect();
             let text = format!("nothing disturbed {core}, but nobody has led for {bound}: {state:?}");
             return self.report_violation(Oracle::Availability, text);
         }

@@ -8,7 +8,7 @@ use iosdb_core::{
     ids::{Index, NodeId, NodeSet, View},
     interface::{DiskAction, FileId, Note},
     journal::Fact,
-    message::{ClientResponse, PeerMessage, Refusal, Status},
+    message::{ClientResponse, PeerMessage, Refusal, Role, Status},
 };
 
 impl World {
@@ -36,7 +36,7 @@ impl World {
             Note::Ignored(reason) => self.outcome.marks.saw(reason),
             Note::Entered { .. } if self.has_joined(id) => {
                 let node = self.processes[usize::from(id.0)].node.as_ref();
-                sometimes!(self.outcome, NewDiskVotes, node.is_some_and(|node| node.status().role != "learner"));
+                sometimes!(self.outcome, NewDiskVotes, node.is_some_and(|node| node.status().role != Role::Learner));
             }
             _ => {}
         }

@@ -19,7 +19,12 @@ use crate::{
     outcome::Counter,
     scenario::{Liveness, Target},
 };
-use iosdb_core::{ids::Index, message::Status, service::Service, time::Span};
+use iosdb_core::{
+    ids::Index,
+    message::{Role, Status},
+    service::Service,
+    time::Span,
+};
 
 /// Sessions and leases must expire if their time to live is at most this part of the phase.
 const EXPIRY_PART: u64 = 4;
@@ -45,7 +50,7 @@ impl World {
 
     /// What the core still has to do without traffic.
     pub(super) fn unrepaired(&self) -> Option<String> {
-        let leads = |status: &Status| status.role == "leader";
+        let leads = |status: &Status| status.role == Role::Leader;
         if !self.processes.iter().filter_map(|process| process.node.as_ref()).any(|node| leads(&node.status())) {
             return Some("no member leads".to_string());
         }
