@@ -33,7 +33,7 @@ pub enum Cluster {
     },
     /// Let the cluster use what this version adds. Older programs cannot open its data directories any more
     ///
-    /// Upgrade the program of every member first. Changing the members does the same.
+    /// Upgrade the program of every member first.
     #[command(before_help = "Example:\n  ios cluster upgrade")]
     Upgrade,
 }
@@ -71,12 +71,12 @@ pub fn run(global: &Global, command: &Cluster) -> Result<Exit, Failure> {
     }
 }
 
-/// The newest configuration under which any member votes. Programs of every level answer this.
+/// The newest configuration under which any member votes.
 pub fn in_force(global: &Global) -> Result<InForce, Failure> {
     let mut errors = Vec::new();
     let answers = endpoints(global)?.into_iter().filter_map(|endpoint| {
-        let error = match ask(endpoint.as_str(), &ClientRequest::Configuration { tag: 0 }, global.timeout) {
-            Ok(ClientResponse::Configuration { configuration, .. }) => return Some(*configuration),
+        let error = match ask(endpoint.as_str(), &ClientRequest::Roster { tag: 0 }, global.timeout) {
+            Ok(ClientResponse::Roster { roster, .. }) => return Some(roster.in_force),
             Ok(ClientResponse::Refused { refusal, .. }) => refusal.to_string(),
             Ok(_) => "it gave an unexpected answer".to_owned(),
             Err(error) => std::io::Error::from(error).to_string(),

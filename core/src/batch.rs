@@ -3,24 +3,21 @@
 //!
 //! ```text
 //! no-op    00
-//! change   03  01 00  epoch u32  the configuration of that epoch, in postcard
-//!          03  02 00  the same, and the disk that votes for each member
-//!          03  03 00  the same, and the addresses of each member
+//! change   03  level u8  the next configuration, in postcard
 //! start    04  time of day u64, in nanoseconds since 1970
 //! client   02  log time u64  count u32  view u64+u8  since u64  command*
-//!          01  the same without view and since, as in versions 1 and 2 of the disk format; only read
 //! command  00                                                            register a session
 //!          01  session u64+u32  sequence u64  acked u64  length u32  payload    a request
 //!          02  session u64+u32                                           keep a session alive
 //!          03  session u64+u32                                           close a session
 //! ```
 //! All integers are little-endian. A client batch without commands is a tick: it only advances log time. A change has
-//! no commands and no log time. Programs that know no epochs refuse it. A start has neither. It is only in the log of a
+//! no commands and no log time. A start has neither. It is only in the log of a
 //! [restored](crate::backup) cluster.
 
 use crate::{
     configuration::Change,
-    ids::{Digest, Epoch, Index, NodeId, Sequence, SessionId, View},
+    ids::{Digest, Index, NodeId, Sequence, SessionId, View},
     level,
     message::RequestKey,
     time::Time,
@@ -94,7 +91,6 @@ impl fmt::Display for BadBatch {
 impl core::error::Error for BadBatch {}
 
 const NOOP: u8 = 0;
-const CLIENT_BEFORE: u8 = 1;
 const CLIENT: u8 = 2;
 const CHANGE: u8 = 3;
 const START: u8 = 4;
@@ -106,8 +102,6 @@ const CLOSE: u8 = 3;
 /// Offsets of `view` and `since` in a client batch.
 const VIEW: usize = 1 + 8 + 4;
 const SINCE: usize = VIEW + 9;
-/// Bytes of a change before its configuration.
-const CHANGE_HEAD: usize = 1 + 2 + 4;
 /// Bytes of a client batch before its first command.
 const HEAD: usize = SINCE + 8;
 /// Bytes of an encoded request without its payload.
@@ -154,19 +148,9 @@ impl Batch {
 
     /// The entry that ends an epoch, and names the configuration of the next one.
     pub fn change(change: &Change) -> Self {
-        // The version of the format is the level. A later program may write others, which this one cannot read.
-        let level = change.level();
-        let mut bytes = Vec::from([CHANGE]);
-        bytes.extend_from_slice(&(level as u16).to_le_bytes());
-        bytes.extend_from_slice(&change.epoch.0.to_le_bytes());
-        let mut bytes = postcard::to_extend(&change.draft, bytes).expect("a configuration encodes");
-        if level >= level::DISKS {
-            bytes = postcard::to_extend(&change.disks, bytes).expect("numbers encode");
-        }
-        if level >= level::MEMBERS {
-            bytes = postcard::to_extend(&change.addresses, bytes).expect("texts encode");
-        }
-        Self::from_checked(Bytes::from(bytes))
+        // The level comes first, because a later level may have another format.
+        let head = Vec::from([CHANGE, u8::try_from(change.level).expect("levels are few")]);
+        Self::from_checked(postcard::to_extend(change, head).expect("a configuration encodes").into())
     }
 
     /// The entry that starts a restored cluster. `unix_ns` is the leader's time of day.
@@ -235,7 +219,6 @@ impl Batch {
         let word = |at| read_u64(self.bytes(), at).expect("checked by decode");
         match self.bytes()[0] {
             NOOP | CHANGE | START => None,
-            CLIENT_BEFORE => Some(Stamp::of_nobody(Time(word(1)))),
             _ => {
                 let view = View { round: word(VIEW), node: NodeId(self.bytes()[SINCE - 1]) };
                 Some(Stamp { time: Time(word(1)), view, since: Index(word(SINCE)) })
@@ -245,8 +228,7 @@ impl Batch {
 
     /// Number of commands.
     pub fn len(&self) -> usize {
-        let counts = matches!(self.bytes()[0], CLIENT | CLIENT_BEFORE);
-        if counts { read_u32(self.bytes(), 9).expect("checked by decode") as usize } else { 0 }
+        if self.bytes()[0] == CLIENT { read_u32(self.bytes(), 9).expect("checked by decode") as usize } else { 0 }
     }
 
     /// Whether it has no commands: true for a no-op, a tick, a change and a start.
@@ -256,7 +238,7 @@ impl Batch {
 
     /// The commands in order.
     pub fn commands(&self) -> impl Iterator<Item = Command<&[u8]>> {
-        let mut rest = Reader { bytes: self.bytes(), at: head(self.bytes()[0]) };
+        let mut rest = Reader { bytes: self.bytes(), at: HEAD };
         (0..self.len()).map(move |_| rest.command().expect("checked by decode"))
     }
 
@@ -403,20 +385,15 @@ fn name(bytes: &[u8]) -> Digest {
     Digest(xxh3_64(bytes))
 }
 
-/// Bytes before the first command in a client batch of this kind.
-fn head(kind: u8) -> usize {
-    if kind == CLIENT { HEAD } else { VIEW }
-}
-
 /// Whether `bytes` are exactly one valid batch.
 fn is_batch(bytes: &[u8]) -> bool {
     match bytes.first() {
         Some(&NOOP) => bytes.len() == 1,
         Some(&START) => bytes.len() == 1 + 8,
         Some(&CHANGE) => read_change(bytes).is_some(),
-        Some(&kind @ (CLIENT | CLIENT_BEFORE)) => {
+        Some(&CLIENT) => {
             let Some(count) = read_u32(bytes, 9) else { return false };
-            let mut rest = Reader { bytes, at: head(kind) };
+            let mut rest = Reader { bytes, at: HEAD };
             (0..count).all(|_| rest.command().is_some()) && rest.at == bytes.len()
         }
         _ => false,
@@ -426,17 +403,10 @@ fn is_batch(bytes: &[u8]) -> bool {
 /// The content of a change, if `bytes` are exactly one.
 #[cold]
 fn read_change(bytes: &[u8]) -> Option<Change> {
-    let (head, rest) = bytes.split_at_checked(CHANGE_HEAD)?;
-    let (level, epoch) = (u32::from(u16::from_le_bytes([head[1], head[2]])), Epoch(read_u32(head, 3)?));
-    let (draft, mut rest) = postcard::take_from_bytes(rest).ok()?;
-    let mut change = Change::of_settings(epoch, draft);
-    if level >= level::DISKS {
-        (change.disks, rest) = postcard::take_from_bytes(rest).ok()?;
-    }
-    if level >= level::MEMBERS {
-        (change.addresses, rest) = postcard::take_from_bytes(rest).ok()?;
-    }
-    (rest.is_empty() && change.level() == level).then_some(change)
+    let [CHANGE, level, rest @ ..] = bytes else { return None };
+    let (change, rest): (Change, _) = postcard::take_from_bytes(rest).ok()?;
+    let is_known = change.level == u32::from(*level) && (level::FIRST..=level::NEWEST).contains(&change.level);
+    (is_known && rest.is_empty()).then_some(change)
 }
 
 struct Reader<'a> {
@@ -491,7 +461,10 @@ fn read_u32(bytes: &[u8], at: usize) -> Option<u32> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{configuration::ConfigurationDraft, ids::DiskNonce};
+    use crate::{
+        configuration::ConfigurationDraft,
+        ids::{DiskNonce, Epoch},
+    };
     use alloc::{string::ToString, vec};
 
     const STAMP: Stamp = Stamp { time: Time(42), view: View { round: 7, node: NodeId(2) }, since: Index(5) };
@@ -540,10 +513,11 @@ mod tests {
     }
 
     /// A change of each level.
-    fn changes() -> [Change; 3] {
+    fn changes() -> [Change; 2] {
         let draft = ConfigurationDraft { window: 7, ..Default::default() };
-        let whole = Change { epoch: Epoch(3), draft, disks: vec![DiskNonce(9)], addresses: vec![Default::default()] };
-        [1, 2, 3].map(|level| whole.clone().at_level(level))
+        let (disks, addresses) = (vec![DiskNonce(9)], vec![Default::default()]);
+        let first = Change::of_settings(Epoch(3), draft);
+        [first.clone(), Change { level: level::NEWEST, disks, addresses, ..first }]
     }
 
     #[test]
@@ -562,19 +536,9 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_of_an_earlier_version_names_no_leader() {
-        let mut bytes = batch().bytes().to_vec();
-        bytes[0] = CLIENT_BEFORE;
-        bytes.drain(VIEW..HEAD);
-        let before = Batch::decode(Bytes::from(bytes)).unwrap();
-        assert_eq!(before.stamp(), Some(Stamp::of_nobody(STAMP.time)));
-        assert_eq!(before.commands().map(owned).collect::<Vec<_>>(), commands());
-    }
-
-    #[test]
     fn no_prefix_and_no_extension_of_a_batch_is_a_batch() {
-        let [settings, disks, members] = changes().map(|change| Batch::change(&change));
-        for whole in [batch(), settings, disks, members, Batch::noop()] {
+        let [settings, members] = changes().map(|change| Batch::change(&change));
+        for whole in [batch(), settings, members, Batch::noop()] {
             let bytes = whole.bytes();
             for end in 0..bytes.len() {
                 assert_eq!(Batch::decode(bytes.slice(..end)), Err(BadBatch), "prefix of {end}");

@@ -130,8 +130,8 @@ pub enum ConfigurationError {
     Lease(Lease),
     /// The application's name is empty or longer than [`APPLICATION_NAME_MAX`]. The value is its length.
     Application(usize),
-    /// A change concerns something that its [level] cannot change.
-    Level,
+    /// A change has a [level] that this program does not support.
+    Level(u32),
     /// A change names another application.
     OtherApplication,
     /// A change shortens the session lifetime, which is this value.
@@ -171,7 +171,9 @@ impl fmt::Display for ConfigurationError {
             ConfigurationError::Application(length) => {
                 write!(f, "an application's name has 1 to {APPLICATION_NAME_MAX} bytes, not {length}")
             }
-            ConfigurationError::Level => f.write_str("this kind of change only sets quorum, window, lease and disks"),
+            ConfigurationError::Level(level) => {
+                write!(f, "level {level} is not within {} to {}", level::FIRST, level::NEWEST)
+            }
             ConfigurationError::OtherApplication => f.write_str("the application of a cluster never changes"),
             ConfigurationError::ShorterTtl(ttl) => {
                 write!(f, "session_ttl may only grow, because clients rely on its present value, {ttl}")
@@ -200,15 +202,6 @@ impl Default for ConfigurationDraft {
             history_bytes: HISTORY_BYTES,
             application: "kv-store".to_string(),
         }
-    }
-}
-
-impl ConfigurationDraft {
-    /// The lowest [level] of a change from these settings and members to those of `changed`.
-    pub fn level_of_change_to(&self, changed: &ConfigurationDraft) -> u32 {
-        let ConfigurationDraft { quorum, window, lease, .. } = changed.clone();
-        let is_basic = *changed == ConfigurationDraft { quorum, window, lease, ..self.clone() };
-        if is_basic { level::FIRST } else { level::MEMBERS }
     }
 }
 
@@ -241,28 +234,27 @@ impl Configuration {
 
     /// The configuration that a running cluster with this one gets by `change`.
     pub fn changed_by(&self, change: &Change) -> Result<Self, ConfigurationError> {
-        let Change { draft, disks, addresses, .. } = change;
-        let is_complete = addresses.len() == draft.members.len() && addresses.len() == disks.len();
-        if !addresses.is_empty() && !is_complete || !addresses.iter().all(Addresses::are_valid) {
-            return Err(ConfigurationError::Addresses);
+        let Change { level, draft, disks, addresses, .. } = change;
+        if !(level::FIRST..=level::NEWEST).contains(level) {
+            return Err(ConfigurationError::Level(*level));
         }
-        self.changed_to(draft.clone(), disks, change.level())
+        let changed = self.changed_to(draft.clone(), disks)?;
+        let stay = addresses.is_empty() && changed.members() == self.members();
+        let is_complete = addresses.len() == draft.members.len() && addresses.len() == disks.len();
+        if stay || is_complete && addresses.iter().all(Addresses::are_valid) {
+            Ok(changed)
+        } else {
+            Err(ConfigurationError::Addresses)
+        }
     }
 
-    /// The configuration that a running cluster with this one gets by changes up to `level`. Without disks, those that
+    /// The configuration that a running cluster with this one gets by one or more changes. Without disks, those that
     /// vote stay the same.
-    pub fn changed_to(
-        &self,
-        draft: ConfigurationDraft,
-        disks: &[DiskNonce],
-        level: u32,
-    ) -> Result<Self, ConfigurationError> {
+    pub fn changed_to(&self, draft: ConfigurationDraft, disks: &[DiskNonce]) -> Result<Self, ConfigurationError> {
         let changed = Self::new(draft)?;
         let is_twice = |(place, disk): (usize, &DiskNonce)| disks[..place].contains(disk);
         let stay = disks.is_empty() && changed.members() == self.members();
-        if self.draft.level_of_change_to(&changed.draft) > level {
-            Err(ConfigurationError::Level)
-        } else if !stay && disks.len() != changed.members().len() || disks.iter().enumerate().any(is_twice) {
+        if !stay && disks.len() != changed.members().len() || disks.iter().enumerate().any(is_twice) {
             Err(ConfigurationError::Disks)
         } else if changed.draft.application != self.draft.application {
             Err(ConfigurationError::OtherApplication)
@@ -349,6 +341,8 @@ impl Configuration {
 pub struct Change {
     /// The number of the new configuration: one more than that of the one in force.
     pub epoch: Epoch,
+    /// The cluster has at least this [level] from then on.
+    pub level: u32,
     pub draft: ConfigurationDraft,
     /// The disk that votes for each member, in their order. Empty if they stay the same.
     pub disks: Vec<DiskNonce>,
@@ -359,32 +353,7 @@ pub struct Change {
 impl Change {
     /// A change that leaves the members with their disks and addresses as they are.
     pub fn of_settings(epoch: Epoch, draft: ConfigurationDraft) -> Self {
-        Self { epoch, draft, disks: Vec::new(), addresses: Vec::new() }
-    }
-
-    /// The lowest [level] of a cluster whose log may hold it.
-    pub fn level(&self) -> u32 {
-        level_with(&self.disks, &self.addresses)
-    }
-
-    /// This change without the parts that `level` does not have.
-    #[must_use]
-    pub fn at_level(mut self, level: u32) -> Self {
-        if level < level::MEMBERS {
-            self.addresses.clear();
-        }
-        if level < level::DISKS {
-            self.disks.clear();
-        }
-        self
-    }
-}
-
-fn level_with(disks: &[DiskNonce], addresses: &[Addresses]) -> u32 {
-    match (disks, addresses) {
-        ([], []) => level::FIRST,
-        (_, []) => level::DISKS,
-        _ => level::MEMBERS,
+        Self { epoch, level: level::FIRST, draft, disks: Vec::new(), addresses: Vec::new() }
     }
 }
 
@@ -405,6 +374,8 @@ pub struct Stretch {
     pub epoch: Epoch,
     /// The first index.
     pub first: Index,
+    /// The [level] of the cluster.
+    pub level: u32,
     pub configuration: Configuration,
     /// The disk that votes for each member, in their order. Empty while these are the disks that founded the cluster.
     pub disks: Vec<DiskNonce>,
@@ -415,26 +386,30 @@ pub struct Stretch {
 impl Stretch {
     /// The stretch with which every log begins.
     pub fn genesis(configuration: Configuration) -> Self {
-        Self { epoch: Epoch::ZERO, first: Index::ZERO.next(), configuration, disks: Vec::new(), addresses: Vec::new() }
+        let (epoch, first, level) = (Epoch::ZERO, Index::ZERO.next(), level::FIRST);
+        Self { epoch, first, level, configuration, disks: Vec::new(), addresses: Vec::new() }
     }
 
     /// The stretch from `first` on that `change` leads to, if the change is valid after this one.
     fn followed_by(&self, change: Change, first: Index) -> Option<Stretch> {
         let configuration = self.configuration.changed_by(&change).ok()?;
-        let Change { epoch, disks, addresses, .. } = change;
+        let Change { epoch, level, disks, addresses, .. } = change;
         let disks = if disks.is_empty() { self.disks.clone() } else { disks };
         let addresses = if addresses.is_empty() { self.addresses.clone() } else { addresses };
-        Some(Stretch { epoch, first, configuration, disks, addresses })
+        Some(Stretch { epoch, first, level: level.max(self.level), configuration, disks, addresses })
     }
 
     /// Whether it has everything that `change` names.
     pub fn is_result_of(&self, change: &Change) -> bool {
-        self.as_change().at_level(change.level()) == *change
+        (self.epoch, self.configuration.draft()) == (change.epoch, &change.draft)
+            && self.level >= change.level
+            && (change.disks.is_empty() || self.disks == change.disks)
+            && (change.addresses.is_empty() || self.addresses == change.addresses)
     }
 
     fn as_change(&self) -> Change {
-        let Self { epoch, configuration, disks, addresses, .. } = self.clone();
-        Change { epoch, draft: configuration.draft, disks, addresses }
+        let Self { epoch, level, configuration, disks, addresses, .. } = self.clone();
+        Change { epoch, level, draft: configuration.draft, disks, addresses }
     }
 }
 
@@ -495,10 +470,9 @@ impl ConfigurationHistory {
         &self.next.as_ref().unwrap_or(&self.current).configuration
     }
 
-    /// The [level] of the cluster: once a change has named disks or addresses, all later epochs do.
+    /// The [level] of the cluster.
     pub fn level(&self) -> u32 {
-        let latest = self.next.as_ref().unwrap_or(&self.current);
-        level_with(&latest.disks, &latest.addresses)
+        self.next.as_ref().unwrap_or(&self.current).level
     }
 
     /// The history of another cluster that was founded with the latest configuration in these parts.
@@ -606,9 +580,8 @@ mod tests {
         let genesis = Configuration::new(ConfigurationDraft::default()).unwrap();
         let error = |draft, disks: &[u128]| {
             let disks: Vec<DiskNonce> = disks.iter().copied().map(DiskNonce).collect();
-            genesis.changed_to(draft, &disks, level::DISKS).unwrap_err().to_string()
+            genesis.changed_to(draft, &disks).unwrap_err().to_string()
         };
-        assert!(error(ConfigurationDraft { history_bytes: 1, ..Default::default() }, &[]).contains("only sets quorum"));
         assert!(error(ConfigurationDraft { window: 0, ..Default::default() }, &[1]).contains("window 0"));
         assert!(error(ConfigurationDraft::default(), &[1, 2]).contains("each member needs a disk"));
         let parts = |draft| {
@@ -620,14 +593,17 @@ mod tests {
     }
 
     #[test]
-    fn disks_vote_until_a_change_names_others() {
+    fn disks_and_the_level_stay_until_a_change_names_others() {
         let mut history = history(&[], 4);
         for (epoch, disks, expected) in [(1, vec![], vec![]), (2, vec![7], vec![7]), (3, vec![], vec![7])] {
             let last = history.ahead(Index(u64::MAX - 1)).first.0 + 9 * epoch;
             let disks = disks.into_iter().map(DiskNonce).collect();
             let draft = ConfigurationDraft { window: 4, ..Default::default() };
-            history
-                .see(Index(last), &Batch::change(&Change { disks, ..Change::of_settings(Epoch(epoch as u32), draft) }));
+            let level = if epoch == 2 { 2 } else { 1 };
+            history.see(
+                Index(last),
+                &Batch::change(&Change { level, disks, ..Change::of_settings(Epoch(epoch as u32), draft) }),
+            );
             let expected: Vec<DiskNonce> = expected.into_iter().map(DiskNonce).collect();
             let level = if epoch > 1 { 2 } else { 1 };
             assert_eq!((&history.ahead(Index(last + 3)).disks, history.level()), (&expected, level));
@@ -639,10 +615,11 @@ mod tests {
         let mut history = history(&[], 4);
         let draft = ConfigurationDraft { members: vec![NodeId(3), NodeId(5)], window: 4, ..Default::default() };
         let (disks, addresses) = (vec![DiskNonce(3), DiskNonce(5)], vec![Addresses::default(); 2]);
-        let change = Change { epoch: Epoch(1), draft: draft.clone(), disks, addresses };
+        let change = Change { disks, addresses, ..Change::of_settings(Epoch(1), draft.clone()) };
         let error = |change: Change| history.latest().changed_by(&change).unwrap_err();
-        assert_eq!(error(change.clone().at_level(level::DISKS)), ConfigurationError::Level);
-        assert_eq!(error(Change { disks: vec![], ..change.clone() }), ConfigurationError::Addresses);
+        assert_eq!(error(Change { level: 9, ..change.clone() }), ConfigurationError::Level(9));
+        assert_eq!(error(Change { addresses: vec![], ..change.clone() }), ConfigurationError::Addresses);
+        assert_eq!(error(Change { disks: vec![], ..change.clone() }), ConfigurationError::Disks);
         let other = ConfigurationDraft { application: "counter".to_string(), ..draft.clone() };
         assert_eq!(error(Change { draft: other, ..change.clone() }), ConfigurationError::OtherApplication);
         let genesis = history.latest().clone();

@@ -8,7 +8,6 @@
 use crate::{
     configuration::{Change, Configuration, ConfigurationDraft, ConfigurationError, Lease},
     ids::{DiskNonce, Index, NodeId, NodeSet},
-    level,
     message::{Founded, InForce, is_address},
     quorum::QuorumSpec,
     time::Span,
@@ -59,7 +58,7 @@ pub struct Roster {
     pub leader: Option<NodeId>,
     pub commit_index: Index,
     pub in_force: InForce,
-    /// The [level] of the cluster.
+    /// The [level](crate::level) of the cluster.
     pub level: u32,
     /// The disk that votes for each member. Empty until the cluster is founded.
     pub voters: BTreeMap<NodeId, Disk>,
@@ -120,7 +119,7 @@ pub struct Edit {
     /// New addresses of members. Those that are left out stay the same.
     pub moves: BTreeMap<NodeId, Addresses>,
     pub settings: Vec<Setting>,
-    /// The cluster gets at least this [level]. Otherwise the level rises only as far as the other parts need.
+    /// The cluster gets at least this [level](crate::level).
     pub level: u32,
 }
 
@@ -176,33 +175,38 @@ impl Roster {
         if change.draft.members != before.draft.members && !sets_quorum && before.draft.quorum.describes_members() {
             return Err(EditError::NeedsQuorum(before.draft.quorum));
         }
-        if change == before && edit.level <= self.level {
+        change.level = change.level.max(edit.level);
+        if change == before {
             return Ok(None);
         }
-        let for_disks = if change.disks == before.disks { level::FIRST } else { level::DISKS };
-        let for_addresses = if change.addresses == before.addresses { level::FIRST } else { level::MEMBERS };
-        let level = before.draft.level_of_change_to(&change.draft).max(for_disks).max(for_addresses).max(edit.level);
-        let change = change.at_level(level);
+        // Addresses in the log override those in the members' files, so a change names them only if they differ.
+        if (&change.draft.members, &change.addresses) == (&before.draft.members, &before.addresses) {
+            change.addresses.clear();
+            if change.disks == before.disks {
+                change.disks.clear();
+            }
+        }
         let checked = Configuration::new(before.draft).and_then(|before| before.changed_by(&change));
         checked.map(|_| Some(change)).map_err(EditError::Invalid)
     }
 
-    /// The change of the highest level that begins the next epoch, and leaves everything as it is.
+    /// The change that begins the next epoch, and names all disks and addresses. It leaves everything as it is.
     pub fn as_change(&self) -> Change {
         Change { draft: self.in_force.draft.clone(), ..self.change_to(&self.voters) }
     }
 
     /// Whether the configuration in force is that of `change`. The node may know further addresses.
     pub fn shows(&self, change: &Change) -> bool {
-        let Change { draft, disks, addresses, .. } = self.as_change().at_level(change.level());
+        let Change { draft, disks, addresses, .. } = self.as_change();
         let has_addresses = change.addresses.iter().zip(addresses).all(|(set, shown)| set.or(&shown) == shown);
-        (&draft, &disks) == (&change.draft, &change.disks) && has_addresses && self.level >= change.level()
+        let has_disks = change.disks.is_empty() || disks == change.disks;
+        draft == change.draft && has_disks && has_addresses && self.level >= change.level
     }
 
     fn change_to(&self, voters: &BTreeMap<NodeId, Disk>) -> Change {
         let draft = ConfigurationDraft { members: voters.keys().copied().collect(), ..self.in_force.draft.clone() };
         let (disks, addresses) = voters.values().map(|disk| (disk.nonce, disk.addresses.clone())).unzip();
-        Change { epoch: self.in_force.epoch.next(), draft, disks, addresses }
+        Change { epoch: self.in_force.epoch.next(), level: self.level, draft, disks, addresses }
     }
 
     fn edited_voters(&self, edit: &Edit) -> Result<BTreeMap<NodeId, Disk>, EditError> {
@@ -261,7 +265,7 @@ mod tests {
             leader: None,
             commit_index: Index(9),
             in_force: InForce { epoch: Epoch(3), first: Index(5), draft: draft.clone() },
-            level: level::FIRST,
+            level: 1,
             voters: (0..3).map(|id| (NodeId(id), disk(id, id))).collect(),
             learners: [(NodeId(1), disk(11, 1)), (NodeId(2), disk(12, 7)), (NodeId(4), disk(14, 4))].into(),
             founded: None,
@@ -278,14 +282,14 @@ mod tests {
     }
 
     #[test]
-    fn an_edit_has_the_lowest_level_that_can_express_it() {
-        let level = |edit| roster("majority").edited(&edit).unwrap().map(|change| change.level());
-        assert_eq!(level(setting(Setting::Window(7))), Some(1));
-        assert_eq!(level(Edit { replace: only(1), ..Edit::default() }), Some(2));
-        assert_eq!(level(Edit { replace: only(2), ..Edit::default() }), Some(3), "it has another address");
-        assert_eq!(level(setting(Setting::ImplicitCommit(true))), Some(3));
-        assert_eq!(level(Edit { level: 2, ..Edit::default() }), Some(2));
-        assert_eq!(level(Edit { add: only(0), remove: only(9), level: 1, ..Edit::default() }), None, "done already");
+    fn a_change_names_disks_and_addresses_only_if_they_differ() {
+        let parts = |change: Change| (change.disks.len(), change.addresses.len(), change.level);
+        let named = |edit| roster("majority").edited(&edit).unwrap().map(parts);
+        assert_eq!(named(setting(Setting::Window(7))), Some((0, 0, 1)));
+        assert_eq!(named(Edit { replace: only(1), ..Edit::default() }), Some((3, 0, 1)));
+        assert_eq!(named(Edit { replace: only(2), ..Edit::default() }), Some((3, 3, 1)), "it has another address");
+        assert_eq!(named(Edit { level: 2, ..Edit::default() }), Some((0, 0, 2)));
+        assert_eq!(named(Edit { add: only(0), remove: only(9), level: 1, ..Edit::default() }), None, "done already");
     }
 
     #[test]

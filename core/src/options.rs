@@ -274,7 +274,7 @@ impl Options {
                 (64..=SNAPSHOT_BLOCK_MAX).contains(&self.snapshot_block),
                 "must be from 64 bytes to 512 KiB",
             ),
-            ("level", (level::FIRST..=level::NEWEST).contains(&self.level), "must be 1, 2 or 3"),
+            ("level", (level::FIRST..=level::NEWEST).contains(&self.level), "must be 1 or 2"),
             ("journal.segment_records", self.journal.segment_records >= 4, "must be at least 4"),
             ("journal.segment_records", self.journal.segment_records <= 1 << 24, "must be at most 16777216"),
             (

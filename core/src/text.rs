@@ -316,10 +316,6 @@ impl<P: AsRef<[u8]>> Display for ClientRequest<P> {
             ClientRequest::SnapshotBlock { tag, seal, number } => {
                 write!(f, "SnapshotBlock tag={tag} snapshot={} number={number}", seal.index)
             }
-            ClientRequest::Configuration { tag } => write!(f, "Configuration tag={tag}"),
-            ClientRequest::Change { tag, epoch, .. } => write!(f, "Change tag={tag} epoch={epoch}"),
-            ClientRequest::Voters { tag } => write!(f, "Voters tag={tag}"),
-            ClientRequest::ChangeVoters { tag, epoch, .. } => write!(f, "ChangeVoters tag={tag} epoch={epoch}"),
             ClientRequest::Inquire { request } => write!(f, "Inquire {request}"),
             ClientRequest::Roster { tag } => write!(f, "Roster tag={tag}"),
             ClientRequest::ChangeMembers { tag, change, force } => {
@@ -359,10 +355,6 @@ impl<P: AsRef<[u8]>> Display for ClientResponse<P> {
                 flag(f, "pending", *is_pending)
             }
             ClientResponse::Done { tag } => write!(f, "Done tag={tag}"),
-            ClientResponse::Configuration { tag, configuration } => {
-                write!(f, "Configuration tag={tag} epoch={}", configuration.epoch)
-            }
-            ClientResponse::Voters { tag, voters } => write!(f, "Voters tag={tag} epoch={}", voters.in_force.epoch),
             ClientResponse::Roster { tag, roster } => write!(f, "Roster tag={tag} epoch={}", roster.in_force.epoch),
             ClientResponse::Read { tag, revision, payload } => {
                 write!(f, "Read tag={tag} revision={revision} bytes={}", payload.as_ref().len())

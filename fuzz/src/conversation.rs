@@ -230,10 +230,10 @@ fn asking() -> Vec<u8> {
     let payload = request::encode(&[Operation::get(b"A")]).expect("a small request");
     let (sequence, acked) = (Sequence(3), Sequence(2));
     let founded = config(0, MEMBERS, Seal::Lazy).configuration;
-    let draft = Box::new(ConfigurationDraft { window: 2, ..founded.draft().clone() });
+    let draft = ConfigurationDraft { window: 2, ..founded.draft().clone() };
     let disks: Vec<DiskNonce> = (1..=founded.members().len() as u128).map(DiskNonce).collect();
     let addresses = vec![Default::default(); disks.len()];
-    let change = Change { epoch: Epoch(1), draft: (*draft).clone(), disks: disks.clone(), addresses };
+    let change = Change { disks, addresses, ..Change::of_settings(Epoch(1), draft) };
     let requests = [
         ClientRequest::Hello { tag: 1 },
         ClientRequest::Register { tag: 2 },
@@ -251,10 +251,6 @@ fn asking() -> Vec<u8> {
         ClientRequest::Suggest { tag: 10 },
         ClientRequest::Transfer { tag: 11, to: None },
         ClientRequest::Report { tag: 12 },
-        ClientRequest::Configuration { tag: 14 },
-        ClientRequest::Change { tag: 15, epoch: Epoch(1), draft: draft.clone() },
-        ClientRequest::Voters { tag: 16 },
-        ClientRequest::ChangeVoters { tag: 17, epoch: Epoch(1), draft, disks },
         ClientRequest::Roster { tag: 18 },
         ClientRequest::ChangeMembers { tag: 19, change: Box::new(change), force: false },
     ];

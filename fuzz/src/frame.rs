@@ -119,7 +119,7 @@ fn batch() -> Batch {
 pub fn peer_samples() -> Vec<(&'static str, Vec<u8>)> {
     let nonces = vec![DiskNonce(1), DiskNonce(u128::MAX)];
     let hello = Hello {
-        versions: (1, 2),
+        levels: (1, 2),
         node: NodeId(1),
         nonce: DiskNonce(1),
         incarnation: Incarnation(3),

@@ -187,8 +187,8 @@ impl Member {
 
     /// The disk that votes for member `id`, as far as this member knows; `None` if it does not answer.
     pub fn disk_of(&self, id: u8) -> Option<DiskNonce> {
-        match ask(self.client, &ClientRequest::Voters { tag: 0 }, ASK_WITHIN).ok()? {
-            ClientResponse::Voters { voters, .. } => voters.disks.get(usize::from(id)).copied(),
+        match ask(self.client, &ClientRequest::Roster { tag: 0 }, ASK_WITHIN).ok()? {
+            ClientResponse::Roster { roster, .. } => roster.voters.get(&NodeId(id)).map(|disk| disk.nonce),
             _ => None,
         }
     }

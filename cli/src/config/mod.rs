@@ -162,7 +162,7 @@ impl ClusterFile {
                 ConfigurationError::Twice(_)
                 | ConfigurationError::Id(_)
                 | ConfigurationError::Application(_)
-                | ConfigurationError::Level
+                | ConfigurationError::Level(_)
                 | ConfigurationError::OtherApplication
                 | ConfigurationError::ShorterTtl(_)
                 | ConfigurationError::Addresses

@@ -7,7 +7,7 @@ use crate::fixture::{
 };
 use iosdb_core::message::Role;
 use iosdb_server::directory::Directory;
-use std::{fs, time::Duration};
+use std::fs;
 
 /// Stops a follower and deletes its data. Returns it and the leader.
 pub fn lose_follower(cluster: &mut Cluster) -> (u8, u8) {
@@ -65,9 +65,7 @@ fn a_disk_that_was_replaced_does_not_ask_for_its_vote() {
     fs::remove_dir_all(cluster.data(id)).unwrap();
     fs::rename(&old, cluster.data(id)).unwrap();
     cluster.start_new_disk(id, &["--replace"]);
-    eventually("the old disk follows", || cluster.status(id).is_some_and(|status| status.role == Role::Learner));
-    // Several times as long as a new disk needs.
-    std::thread::sleep(Duration::from_secs(3));
+    assert_eq!(cluster.wait(id), Some(0), "it learns of its removal, and stops");
     assert_eq!(cluster.log(id).matches("which may be destroyed").count(), 1);
 }
 
@@ -105,7 +103,7 @@ fn an_operator_decides_when_a_new_disk_gets_its_vote() {
     assert!(refused.status.code() == Some(4) && why.contains(&command), "{why}");
     cluster.start_new_disk(lost, &[]);
     eventually("the new disk waits for its vote", || listed(&cluster, &["learner"]) == [lost]);
-    assert_eq!(cluster.status(lost).unwrap().role, "learner");
+    assert_eq!(cluster.status(lost).unwrap().role, Role::Learner);
     eventually("it is up to date", || replace(&cluster).status.success());
     commits_with(&mut cluster, lost, leader);
 }

@@ -125,8 +125,6 @@ impl Client {
             | ClientResponse::Report { .. }
             | ClientResponse::Snapshot { .. }
             | ClientResponse::SnapshotBlock { .. }
-            | ClientResponse::Configuration { .. }
-            | ClientResponse::Voters { .. }
             | ClientResponse::Roster { .. }
             | ClientResponse::Members { .. } => turn.ignore(IgnoredAnswer::Unasked),
         }

@@ -26,27 +26,12 @@ pub(super) enum Block<T> {
     Bad,
 }
 
-impl<T> Block<T> {
-    pub(super) fn map<U>(self, convert: impl FnOnce(T) -> U) -> Block<U> {
-        match self {
-            Block::Good(value) => Block::Good(convert(value)),
-            Block::OtherVersion(version) => Block::OtherVersion(version),
-            Block::Bad => Block::Bad,
-        }
-    }
-}
-
 /// Encodes `value` into a block.
 pub(super) fn encode<T: Serialize>(magic: [u8; 4], value: &T) -> Vec<u8> {
-    encode_as(FORMAT_VERSION, magic, value)
-}
-
-/// Like [`encode`], in another version of the format.
-pub(super) fn encode_as<T: Serialize>(version: u32, magic: [u8; 4], value: &T) -> Vec<u8> {
     let mut block = vec![0; BLOCK];
     let length = postcard::to_slice(value, &mut block[FRAME..]).expect("plain values encode into a block").len();
     block[..4].copy_from_slice(&magic);
-    block[8..12].copy_from_slice(&version.to_le_bytes());
+    block[8..12].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
     block[12..FRAME].copy_from_slice(&(length as u32).to_le_bytes());
     let crc = crc32fast::hash(&block[8..FRAME + length]);
     block[4..8].copy_from_slice(&crc.to_le_bytes());
@@ -55,17 +40,12 @@ pub(super) fn encode_as<T: Serialize>(version: u32, magic: [u8; 4], value: &T) -
 
 /// Decodes a block. It may contain anything.
 pub(super) fn decode<T: DeserializeOwned>(magic: [u8; 4], block: &[u8]) -> Block<T> {
-    decode_as(FORMAT_VERSION, magic, block)
-}
-
-/// Like [`decode`], in another version of the format.
-pub(super) fn decode_as<T: DeserializeOwned>(version: u32, magic: [u8; 4], block: &[u8]) -> Block<T> {
     let word = |at: usize| block.get(at..at + 4).map_or(0, |four| u32::from_le_bytes(four.try_into().expect("four")));
     let end = FRAME.saturating_add(word(12) as usize);
     if block.len() != BLOCK || block[..4] != magic || end > BLOCK || crc32fast::hash(&block[8..end]) != word(4) {
         return Block::Bad;
     }
-    if word(8) != version {
+    if word(8) != FORMAT_VERSION {
         return Block::OtherVersion(word(8));
     }
     match postcard::take_from_bytes(&block[FRAME..end]) {

@@ -13,15 +13,14 @@ use crate::{
     service::hash_words,
 };
 
-/// The genesis hash of a disk with this nonce, if it was restored from a backup. The last word makes programs that know
-/// no [start](crate::batch::Batch::start) refuse the disk and its cluster.
+/// The genesis hash of a disk with this nonce, if it was restored from a backup.
 fn genesis_hash(configuration: u64, nonce: DiskNonce) -> u64 {
-    hash_words([configuration, (nonce.0 >> 64) as u64, 1])
+    hash_words([configuration, (nonce.0 >> 64) as u64])
 }
 
-/// Whether `genesis` is the hash of a restored disk with this nonce, by this program or by an older one.
+/// Whether `genesis` is the hash of a restored disk with this nonce.
 pub(super) fn is_restored(genesis: u64, configuration: u64, nonce: DiskNonce) -> bool {
-    genesis == genesis_hash(configuration, nonce) || genesis == hash_words([configuration, (nonce.0 >> 64) as u64])
+    genesis == genesis_hash(configuration, nonce)
 }
 
 /// The nonce of a disk that joins a cluster that was restored from a backup. `founder` is one of its first disks.

@@ -12,20 +12,19 @@
 //! only once both halves are durable, and the incarnation that opened with it acts only once an update of its own is.
 
 use super::{
-    Entered, FORMAT_OF_DISKS, FORMAT_OF_EPOCHS, FORMAT_OF_MEMBERS, Identity, JournalError,
+    Identity, JournalError,
     block::{self, BLOCK, Block},
     seal,
     snapshot::SnapshotSeal,
 };
 use crate::{
-    configuration::ConfigurationDraft,
-    ids::{Epoch, Incarnation, Index, NodeId, OpId},
+    ids::{Epoch, Incarnation, NodeId, OpId},
     interface::{DiskAction, DiskError, FileId, Output, ReadDisk},
     level,
     options::SNAPSHOT_BLOCK_MAX,
     time::Time,
 };
-use alloc::{boxed::Box, vec::Vec};
+use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -47,13 +46,8 @@ pub(super) struct Stored {
     pub(super) oldest: u64,
     /// The valid snapshot, which replaces everything up to its index.
     pub(super) snapshot: Option<SnapshotSeal>,
-    /// The highest [level] of anything that the directory may hold. The format of the slot says so.
-    #[serde(skip, default = "first_level")]
+    /// The highest [level] of anything that the directory may hold.
     pub(super) level: u32,
-}
-
-fn first_level() -> u32 {
-    level::FIRST
 }
 
 impl Stored {
@@ -69,48 +63,11 @@ impl Stored {
     }
 }
 
-/// Encodes a slot in the oldest format that suits the directory, so that older programs can read it if possible.
-fn encode(stored: &Stored) -> Vec<u8> {
-    match stored.identity.entered.as_deref() {
-        entered if stored.level >= level::MEMBERS => {
-            let is_removed = entered.is_some_and(|entered| entered.is_removed);
-            block::encode_as(FORMAT_OF_MEMBERS, MAGIC, &(stored, entered, is_removed))
-        }
-        entered if stored.level == level::DISKS => block::encode_as(FORMAT_OF_DISKS, MAGIC, &(stored, entered)),
-        None => block::encode(MAGIC, stored),
-        Some(Entered { first, draft, .. }) => block::encode_as(FORMAT_OF_EPOCHS, MAGIC, &(stored, first, draft)),
-    }
-}
-
-fn decode(slot: &[u8]) -> Block<Stored> {
-    let with = |level| {
-        move |(mut stored, entered): (Stored, Option<Entered>)| {
-            (stored.identity.entered, stored.level) = (entered.map(Box::new), level);
-            stored
-        }
-    };
-    match block::decode(MAGIC, slot) {
-        Block::OtherVersion(FORMAT_OF_EPOCHS) => {
-            let read = block::decode_as::<(Stored, Index, ConfigurationDraft)>(FORMAT_OF_EPOCHS, MAGIC, slot);
-            let entered = |first, draft| Entered { first, draft, disks: Vec::new(), is_removed: false };
-            read.map(|(stored, first, draft)| (stored, Some(entered(first, draft)))).map(with(level::FIRST))
-        }
-        Block::OtherVersion(FORMAT_OF_DISKS) => block::decode_as(FORMAT_OF_DISKS, MAGIC, slot).map(with(level::DISKS)),
-        Block::OtherVersion(FORMAT_OF_MEMBERS) => {
-            let read = block::decode_as::<(Stored, Option<Entered>, bool)>(FORMAT_OF_MEMBERS, MAGIC, slot);
-            read.map(|(stored, entered, is_removed)| (stored, entered.map(|entered| Entered { is_removed, ..entered })))
-                .map(with(level::MEMBERS))
-        }
-        read => read,
-    }
-}
-
 /// The operation that creates the identity file of a new directory. If its cluster begins with the state of a backup,
 /// that is in `snapshot`, which must be durable.
 pub(super) fn create(identity: Identity, snapshot: Option<SnapshotSeal>) -> DiskAction {
-    // A program of the first level would let a disk that joins vote at once.
-    let level = if identity.founded.is_some() { level::DISKS } else { level::FIRST };
-    let slot = encode(&Stored { counter: 1, identity, newest: 0, oldest: 1, snapshot, level });
+    let slot =
+        block::encode(MAGIC, &Stored { counter: 1, identity, newest: 0, oldest: 1, snapshot, level: level::FIRST });
     DiskAction::Create { file: FileId::Identity, size: FILE_BYTES, head: Bytes::from(slot.repeat(SLOTS)) }
 }
 
@@ -204,7 +161,7 @@ fn decoded<'a>(slots: impl Iterator<Item = &'a [u8]>) -> Vec<Block<Stored>> {
     for slot in slots {
         let block = match decoded.last() {
             Some(block) if core::ptr::eq(slot, before) || slot == before => block.clone(),
-            _ => decode(slot),
+            _ => block::decode(MAGIC, slot),
         };
         decoded.push(block);
         before = slot;
@@ -290,7 +247,7 @@ impl IdentityFile {
         assert!(self.update.is_none(), "one identity update at a time");
         self.counter += 1;
         self.stored.counter = self.counter;
-        let slot = Bytes::from(encode(&self.stored));
+        let slot = Bytes::from(block::encode(MAGIC, &self.stored));
         let update = Update { op, since: now, covers: self.wanted, slot, second_half: false };
         out.push(update.write());
         self.update = Some(update);

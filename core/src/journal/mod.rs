@@ -130,7 +130,6 @@ use crate::{
     configuration::{Configuration, ConfigurationDraft},
     ids::{ClusterId, DiskNonce, Incarnation, Index, NodeId, OpId, View},
     interface::{DiskAction, DiskError, DiskResult, Fault, FileId, Note, Output, ReadDisk},
-    level,
     message::{Founded, Unknown},
     time::{Span, Time},
 };
@@ -151,13 +150,7 @@ const BACKLOG_MAX: usize = 64 << 20;
 const TIME_PER_KIB: Span = Span::millis(20);
 
 /// Version of every file format in this module.
-const FORMAT_VERSION: u32 = 4;
-/// Version of the identity file once the disk has entered a later epoch than the first. Programs that know no epochs
-/// refuse the directory from then on.
-const FORMAT_OF_EPOCHS: u32 = 5;
-/// Versions of the identity file of a directory that is marked with level 2, and with level 3: see [`Journal::mark`].
-const FORMAT_OF_DISKS: u32 = 6;
-const FORMAT_OF_MEMBERS: u32 = 7;
+const FORMAT_VERSION: u32 = 8;
 
 /// A point in the journal that covers everything handed in before.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -184,7 +177,6 @@ pub struct Identity {
     pub founded: Option<(ClusterId, Vec<DiskNonce>)>,
     /// The stretch of the log on which this disk votes, once its epoch is a later one than the first. The epoch is that
     /// of `promised`.
-    #[serde(skip)]
     pub entered: Option<Box<Entered>>,
 }
 
@@ -204,8 +196,7 @@ pub struct Entered {
     pub draft: ConfigurationDraft,
     /// The disk that votes for each member, in their order. Empty while these are the disks that founded the cluster.
     pub disks: Vec<DiskNonce>,
-    /// Whether this disk had a vote in an earlier epoch, and has none now. Recorded from level 3 on.
-    #[serde(skip)]
+    /// Whether this disk had a vote in an earlier epoch, and has none now.
     pub is_removed: bool,
 }
 
@@ -445,13 +436,11 @@ impl Journal {
     /// Enters the epoch of `view`, and promises that view. It binds and becomes durable like [`Journal::promise`].
     pub fn enter(&mut self, view: View, entered: Entered) {
         assert!(view.epoch() > self.identity().promised.epoch(), "an epoch is entered once");
-        let is_marked = self.forgets() || self.level() > level::FIRST;
-        assert!(entered.disks.is_empty() || is_marked, "the change has marked the directory");
         self.identity.stored.identity.entered = Some(Box::new(entered));
         self.promise(view);
     }
 
-    /// Marks the directory, so that programs below this [level] refuse it. Records handed in from now on are written
+    /// Marks the directory, so that programs below this [level](crate::level) refuse it. Records handed in from now on are written
     /// when that is durable. Called before anything that these programs could not read.
     pub fn mark(&mut self, level: u32) {
         if level > self.identity.stored.level {

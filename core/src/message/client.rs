@@ -153,27 +153,10 @@ pub enum ClientRequest<P = Bytes> {
     /// Asks for a block of the node's snapshot. If the node has another snapshot by now, or the block is damaged, the
     /// response is [`ClientResponse::Snapshot`].
     SnapshotBlock { tag: u64, seal: SnapshotSeal, number: u64 },
-    /// Asks for the configuration under which the node votes.
-    Configuration {
-        /// Repeated in the response.
-        tag: u64,
-    },
-    /// Asks the leader to change the configuration. The response is [`ClientResponse::Done`] once the leader is about
-    /// to propose it. Whether it takes effect shows in the configuration. The disks that vote stay the same.
-    Change {
-        /// Repeated in the response.
-        tag: u64,
-        /// The number of the new configuration: one more than that of the one in force.
-        epoch: Epoch,
-        draft: Box<ConfigurationDraft>,
-    },
-    /// Asks for the disks that vote, and for those that could. Programs of level 2 send this in place of `Roster`.
-    Voters { tag: u64 },
-    /// Like [`ClientRequest::Change`], and may name the disks that vote.
-    ChangeVoters { tag: u64, epoch: Epoch, draft: Box<ConfigurationDraft>, disks: Vec<DiskNonce> },
     /// Asks for the members and the learners, with their disks and addresses.
     Roster { tag: u64 },
-    /// Like [`ClientRequest::Change`], for a change of any level.
+    /// Asks the leader to change the configuration. The response is [`ClientResponse::Done`] once the leader is about
+    /// to propose it. Whether it takes effect shows in the roster.
     ChangeMembers {
         tag: u64,
         change: Box<Change>,
@@ -186,20 +169,6 @@ pub enum ClientRequest<P = Bytes> {
 }
 
 impl<P> ClientRequest<P> {
-    /// The tag of a request to change the configuration, the change, and whether it is forced.
-    pub fn change(&self) -> Option<(u64, Change, bool)> {
-        match self {
-            ClientRequest::Change { tag, epoch, draft } => {
-                Some((*tag, Change::of_settings(*epoch, (**draft).clone()), false))
-            }
-            ClientRequest::ChangeVoters { tag, epoch, draft, disks } => {
-                Some((*tag, Change { disks: disks.clone(), ..Change::of_settings(*epoch, (**draft).clone()) }, false))
-            }
-            ClientRequest::ChangeMembers { tag, change, force } => Some((*tag, (**change).clone(), *force)),
-            _ => None,
-        }
-    }
-
     /// Identifies the request in its response.
     pub fn key(&self) -> RequestKey {
         match self {
@@ -222,10 +191,6 @@ impl<P> ClientRequest<P> {
             | ClientRequest::Unwatch { tag }
             | ClientRequest::Snapshot { tag, .. }
             | ClientRequest::SnapshotBlock { tag, .. }
-            | ClientRequest::Configuration { tag }
-            | ClientRequest::Change { tag, .. }
-            | ClientRequest::Voters { tag }
-            | ClientRequest::ChangeVoters { tag, .. }
             | ClientRequest::Roster { tag }
             | ClientRequest::ChangeMembers { tag, .. } => RequestKey::Tag(*tag),
         }
@@ -331,14 +296,6 @@ pub enum ClientResponse<P = Bytes> {
     },
     /// A block of that snapshot.
     SnapshotBlock { tag: u64, payload: P },
-    /// The response to `Configuration`.
-    Configuration {
-        /// From the request.
-        tag: u64,
-        configuration: Box<InForce>,
-    },
-    /// The response to `Voters`.
-    Voters { tag: u64, voters: Box<Voters> },
     /// The response to `Roster`.
     Roster { tag: u64, roster: Box<Roster> },
     /// The response to `Inquire`. With the tag [`ANNOUNCEMENT`], it reports that a long request is still arriving.
@@ -356,20 +313,6 @@ pub struct InForce {
     /// The first index that it governs.
     pub first: Index,
     pub draft: ConfigurationDraft,
-}
-
-/// The disks of a cluster, as far as a node knows them.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Voters {
-    /// The configuration under which the node votes.
-    pub in_force: InForce,
-    /// The [level](crate::level) of the cluster.
-    pub level: u32,
-    /// The disk that votes for each member, in their order. Empty until the cluster is founded.
-    pub disks: Vec<DiskNonce>,
-    /// The disks that are connected to the node and have no vote, each with the member that it is to belong to.
-    pub learners: BTreeMap<NodeId, DiskNonce>,
-    pub founded: Option<Founded>,
 }
 
 /// The founding of a cluster. A new disk needs to know it to join.
@@ -404,8 +347,6 @@ impl<P> ClientResponse<P> {
             | ClientResponse::Events { tag, .. }
             | ClientResponse::Snapshot { tag, .. }
             | ClientResponse::SnapshotBlock { tag, .. }
-            | ClientResponse::Configuration { tag, .. }
-            | ClientResponse::Voters { tag, .. }
             | ClientResponse::Roster { tag, .. } => RequestKey::Tag(*tag),
         }
     }

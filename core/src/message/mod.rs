@@ -12,7 +12,7 @@ mod report;
 pub use address::{check_address, is_wildcard};
 pub use client::{
     ADDRESS_MAX, ANNOUNCEMENT, ClientRequest, ClientResponse, ClusterFacts, DurableSnapshot, Founded, InForce,
-    ReadMode, Refusal, RequestKey, Voters, is_address,
+    ReadMode, Refusal, RequestKey, is_address,
 };
 pub use peer::{
     AcceptDigest, ForwardOutcome, ForwardTerms, Hello, LinkRefusal, PeerMessage, Probe, Promise, PromiseEntry,

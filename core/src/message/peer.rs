@@ -189,9 +189,9 @@ pub enum PeerMessage<P = Batch> {
         /// not lead.
         index: Option<Index>,
     },
-    /// Tells how the sender was started. Sent once on each link, and only to members that support protocol version 3.
+    /// Tells how the sender was started. Sent once on each link.
     Launched(Box<Launch>),
-    /// Repeated on links at which one end has no vote, if both support protocol version 6.
+    /// Repeated on links at which one end has no vote.
     Standing(Box<Standing>),
     /// Like `Accept`, for a receiver that may have the batch. It travels behind all earlier copies of the batch.
     AcceptDigest(Box<AcceptDigest>),
@@ -391,8 +391,8 @@ impl<P> PeerMessage<P> {
 /// The content of the first message on a link.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Hello {
-    /// The lowest and the highest protocol version that the sender supports.
-    pub versions: (u16, u16),
+    /// The lowest and the highest [level](crate::level) that the sender supports.
+    pub levels: (u32, u32),
     pub node: NodeId,
     /// The nonce of the sender's disk.
     pub nonce: DiskNonce,
@@ -409,7 +409,7 @@ pub struct Hello {
 /// The reason why a link was refused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum LinkRefusal {
-    /// There is no common protocol version.
+    /// The program does not support the level of the cluster.
     Version,
     /// The first configurations differ, or the backups from which the members were restored.
     Genesis,

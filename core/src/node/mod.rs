@@ -28,7 +28,7 @@ use crate::{
     interface::{CloseReason, Fault, Ignored, Input, Note, Output, ReadDisk, Timer},
     journal::{Entered, Journal, JournalError, Recovered, SnapshotSeal, Ticket},
     membership::{Addresses, Roster},
-    message::{ClientRequest, Filled, Host, InForce, LinkRefusal, Report, Role, Status, Voters},
+    message::{ClientRequest, Filled, Host, InForce, LinkRefusal, Report, Role, Status},
     options::{BadOption, NodeConfig},
     replica::{
         Replica, choice,
@@ -98,8 +98,8 @@ impl fmt::Display for OpenError {
             }
             OpenError::Level(level) => write!(
                 f,
-                "this data directory has level {level} for good, because its cluster was upgraded; remove the setting \
-                 `level`"
+                "this data directory has level {level} for good, because its cluster was upgraded; run a version that \
+                 supports it, without the setting `level`"
             ),
             OpenError::Configuration => {
                 write!(f, "the configuration that the cluster has changed to is recorded wrongly. {KEEP}")
@@ -438,11 +438,6 @@ impl<S: Service> Node<S> {
         self.replica.in_force()
     }
 
-    /// The disks that vote in the epoch of this node, and those that are connected to it without a vote.
-    pub fn voters(&self) -> Voters {
-        self.replica.voters()
-    }
-
     /// Whether the disk of this node has a vote in its epoch.
     pub fn votes(&self) -> bool {
         self.replica.votes()
@@ -699,9 +694,9 @@ fn voting_on(genesis: &Configuration, recovered: &Recovered, level: u32) -> Opti
     let Some(Entered { first, draft, disks, .. }) = recovered.identity.entered.as_deref() else {
         return Some(Stretch::genesis(genesis.clone()));
     };
-    let configuration = genesis.changed_to(draft.clone(), disks, level).ok()?;
+    let configuration = genesis.changed_to(draft.clone(), disks).ok()?;
     let epoch = recovered.identity.promised.epoch();
-    Some(Stretch { epoch, first: *first, configuration, disks: disks.clone(), addresses: Vec::new() })
+    Some(Stretch { epoch, first: *first, level, configuration, disks: disks.clone(), addresses: Vec::new() })
 }
 
 fn opened_notes(recovered: &Recovered) -> Vec<Note> {

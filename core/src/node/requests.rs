@@ -49,21 +49,18 @@ impl<S: Service> Node<S> {
                 return reply(out, ClientResponse::Welcome { tag, node, leader });
             }
             ClientRequest::Members { tag } => return reply(out, self.subscribe_to_members(connection, tag)),
-            ClientRequest::Status { .. }
-            | ClientRequest::Report { .. }
-            | ClientRequest::Configuration { .. }
-            | ClientRequest::Voters { .. }
-            | ClientRequest::Roster { .. } => return reply(out, self.tell(&request)),
+            ClientRequest::Status { .. } | ClientRequest::Report { .. } | ClientRequest::Roster { .. } => {
+                return reply(out, self.tell(&request));
+            }
             ClientRequest::Suggest { tag } => {
                 if self.phase == Phase::Running {
                     self.with_turn(out, Replica::suggested);
                 }
                 return reply(out, ClientResponse::Done { tag });
             }
-            ClientRequest::Transfer { .. }
-            | ClientRequest::Change { .. }
-            | ClientRequest::ChangeVoters { .. }
-            | ClientRequest::ChangeMembers { .. } => return self.command(out, connection, &request),
+            ClientRequest::Transfer { .. } | ClientRequest::ChangeMembers { .. } => {
+                return self.command(out, connection, &request);
+            }
             ClientRequest::Watch { .. } | ClientRequest::WatchCredit { .. } | ClientRequest::Unwatch { .. } => {
                 let response = self.watch(connection, &request);
                 return out.extend(response.map(|response| Output::Reply { connection, response }));
@@ -136,10 +133,12 @@ impl<S: Service> Node<S> {
             let (request, refusal) = (command.key(), Refusal::NotReady);
             return out.push(Output::Reply { connection, response: ClientResponse::Refused { request, refusal } });
         }
-        self.with_turn(out, |replica, turn| match (command, command.change()) {
-            (ClientRequest::Transfer { tag, to }, _) => replica.transfer_asked(turn, (connection, *tag), *to),
-            (_, Some((tag, change, force))) => replica.change_asked(turn, (connection, tag), &change, force),
-            (_, None) => unreachable!("other requests are no commands"),
+        self.with_turn(out, |replica, turn| match command {
+            ClientRequest::Transfer { tag, to } => replica.transfer_asked(turn, (connection, *tag), *to),
+            ClientRequest::ChangeMembers { tag, change, force } => {
+                replica.change_asked(turn, (connection, *tag), change, *force)
+            }
+            _ => unreachable!("other requests are no commands"),
         });
     }
 
@@ -171,10 +170,6 @@ impl<S: Service> Node<S> {
                 cluster: self.replica.cluster().map(|id| ClusterFacts::new(id, self.replica.configuration())),
                 members: self.client_addresses(),
             },
-            ClientRequest::Configuration { tag } => {
-                ClientResponse::Configuration { tag, configuration: Box::new(self.replica.in_force()) }
-            }
-            ClientRequest::Voters { tag } => ClientResponse::Voters { tag, voters: Box::new(self.replica.voters()) },
             ClientRequest::Roster { tag } => ClientResponse::Roster { tag, roster: Box::new(self.roster()) },
             _ => unreachable!("other requests are `Work`"),
         }

@@ -32,7 +32,7 @@ impl Replica {
             return Ok(());
         }
         let checked = self.check_change(leader, change).and_then(|changed| {
-            self.check_programs(&changed, change.level())?;
+            self.check_programs(&changed, change.level)?;
             self.check_voters(now, leader, &changed, &change.disks, force)
         });
         checked.map_err(Refusal::NoChange)?;
@@ -125,10 +125,6 @@ impl Replica {
     /// Whether a learner waits for a vote, and has everything that was committed one or two election timeouts ago.
     fn is_up_to_date(&self, now: Time, leader: &Leader, id: NodeId) -> bool {
         let lately = now - self.options.election_timeout;
-        if !self.reports(id) {
-            // The only sign of an older program is that it asks for no old entries any more.
-            return leader.has_samples() && self.links.lagged(id) <= lately;
-        }
         self.links.standing(id).is_some_and(|(standing, at)| {
             let is_close = leader.has_samples() && !leader.committed_before(standing.commit_index.next());
             let has_all = standing.commit_index >= self.log.commit_index();

@@ -64,8 +64,7 @@ use crate::{
     ids::{Epoch, Index, NodeId, NodeSet, View},
     interface::{Ignored, Note, StepDown},
     journal::Entered,
-    level,
-    message::{InForce, PeerMessage, Voters},
+    message::{InForce, PeerMessage},
     time::Time,
 };
 
@@ -81,7 +80,7 @@ pub(super) struct Epochs {
     recording: Option<Index>,
     /// Whether the identity that enters the epoch is not durable yet.
     pub(super) entering: bool,
-    /// Whether this disk had a vote in an earlier epoch and has none now, in a cluster of level 3.
+    /// Whether this disk had a vote in an earlier epoch and has none now.
     pub(super) is_removed: bool,
     /// When a removed member stops.
     pub(super) leaves_at: Option<Time>,
@@ -111,12 +110,6 @@ impl Replica {
     /// The configuration under which this replica votes, with its epoch and first index.
     pub fn in_force(&self) -> InForce {
         InForce { epoch: self.epoch(), first: self.epochs.first, draft: self.configuration.draft().clone() }
-    }
-
-    /// The disks that vote in this epoch, and those that are connected without a vote.
-    pub fn voters(&self) -> Voters {
-        let (disks, learners, founded) = (self.links.disks(), self.links.learners().collect(), self.links.founded());
-        Voters { in_force: self.in_force(), level: self.log.history().level(), disks, learners, founded }
     }
 
     /// Whether this disk has a vote in this epoch.
@@ -189,7 +182,7 @@ impl Replica {
         let Stretch { epoch, first, configuration, disks, .. } = next.clone();
         let had_vote = self.links.votes() || self.epochs.is_removed;
         self.links.enter(configuration.quorums().members(), &disks);
-        let is_removed = had_vote && !self.links.votes() && self.log.history().level() >= level::MEMBERS;
+        let is_removed = had_vote && !self.links.votes();
         (self.epochs.is_removed, self.epochs.leaves_at) = (is_removed, None);
         let opening = View::first_of(epoch);
         // If another member has stood in that epoch, this one has not led the last view of the old one.

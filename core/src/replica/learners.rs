@@ -23,7 +23,6 @@ use crate::{
     configuration::Configuration,
     ids::{Index, NodeId},
     interface::{Fault, Ignored},
-    level,
     membership::{Addresses, Disk, Roster},
     message::{PeerMessage, Standing},
     time::{Span, Time},
@@ -38,7 +37,7 @@ impl Replica {
     /// Reports this replica's standing on all links at which one end has no vote.
     pub(super) fn report_standing(&mut self, turn: &mut Turn) {
         let to = if self.links.votes() { self.links.learner_ids() } else { self.links.known() };
-        if to.is_empty() || self.options.level < level::MEMBERS {
+        if to.is_empty() {
             return;
         }
         let standing = Standing {
@@ -48,7 +47,6 @@ impl Replica {
             wants_vote: !self.links.votes() && !self.epochs.is_removed,
             addresses: self.options.addresses.get(&self.me).cloned().unwrap_or_default(),
         };
-        let to = to.iter().filter(|peer| self.links.supports(*peer, level::MEMBERS)).collect();
         turn.send(to, PeerMessage::Standing(Box::new(standing)));
     }
 
@@ -105,17 +103,10 @@ impl Replica {
             (id, Disk { nonce, addresses, silent: self.silence_of(now, id), commit_index: None })
         });
         let learners = self.links.learners().filter_map(|(id, nonce)| {
-            let disk = match self.links.standing(id) {
-                Some((standing, _)) if !standing.wants_vote => return None,
-                Some((Standing { addresses, commit_index, .. }, at)) => {
-                    let (silent, commit_index) = (Some(now.since(at)), Some(*commit_index));
-                    Disk { nonce, addresses: addresses.clone(), silent, commit_index }
-                }
-                // Without its first report, its addresses are not known.
-                None if self.reports(id) => return None,
-                None => Disk { nonce, addresses: Addresses::default(), silent: Some(Span::ZERO), commit_index: None },
-            };
-            Some((id, disk))
+            // Without its first report, its addresses are not known.
+            let (standing, at) = self.links.standing(id).filter(|(standing, _)| standing.wants_vote)?;
+            let (silent, commit_index) = (Some(now.since(at)), Some(standing.commit_index));
+            Some((id, Disk { nonce, addresses: standing.addresses.clone(), silent, commit_index }))
         });
         Roster {
             node: self.me,
@@ -128,11 +119,6 @@ impl Replica {
             founded: self.links.founded(),
             genesis: genesis.draft().clone(),
         }
-    }
-
-    /// Whether the programs at both ends of a link report their standing.
-    pub(super) fn reports(&self, peer: NodeId) -> bool {
-        self.options.level >= level::MEMBERS && self.links.supports(peer, level::MEMBERS)
     }
 
     /// The time since the disk that votes for `id` was last heard: by its acknowledgements, or else by its link.

@@ -49,10 +49,6 @@ use crate::{
 };
 use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
 
-/// The lowest protocol version that this node speaks.
-const VERSION_MIN: u16 = 2;
-/// The first protocol version with [`PeerMessage::Launched`].
-const LAUNCHED_SINCE: u16 = 3;
 /// Maximum number of disks remembered for each member, besides the one that votes.
 const SEEN_MAX: usize = 4;
 
@@ -61,8 +57,8 @@ const SEEN_MAX: usize = 4;
 pub(super) struct Links {
     me: NodeId,
     nonce: DiskNonce,
-    /// The highest protocol version that this node speaks.
-    version: u16,
+    /// The highest level that this node supports.
+    level: u32,
     genesis: u64,
     /// Cluster id and disk nonces, once handed to the journal.
     founding: Option<(ClusterId, Vec<DiskNonce>)>,
@@ -95,8 +91,8 @@ struct Peer {
     lagged: Time,
     /// When a link to the disk that votes ended.
     left: Option<Time>,
-    /// The highest protocol version of its program.
-    version: Option<u16>,
+    /// The highest level that its program supports.
+    level: Option<u32>,
     /// How it was started, if it has sent that. Kept when the member goes down, because operators need it then.
     launch: Option<Box<Launch>>,
     /// The latest report of the disk on the link, and when it arrived.
@@ -110,7 +106,7 @@ static UNKNOWN: Peer = Peer {
     seen: BTreeMap::new(),
     lagged: Time::ZERO,
     left: None,
-    version: None,
+    level: None,
     launch: None,
     standing: None,
 };
@@ -122,7 +118,7 @@ impl Links {
         let mut links = Self {
             me: config.node,
             nonce: identity.nonce,
-            version: level::protocol(config.options.level),
+            level: config.options.level,
             genesis: identity.genesis,
             founded: identity.founded.is_some(),
             founding: identity.founded.clone(),
@@ -254,7 +250,7 @@ impl Links {
     fn meet(&mut self, from: NodeId, hello: &Hello, now: Time) -> bool {
         let (is_up, is_founding) = (self.up.contains(from), self.founding.is_none());
         let peer = self.peer_mut(from);
-        peer.version = Some(hello.versions.1);
+        peer.level = Some(hello.levels.1);
         if is_founding {
             peer.voter = Some(hello.nonce);
         }
@@ -331,14 +327,9 @@ impl Links {
         seen.get(voter.as_ref()?).copied()
     }
 
-    /// Whether the program of a peer is known to support this level.
-    pub(super) fn supports(&self, id: NodeId, level: u32) -> bool {
-        self.peer(id).version.is_some_and(|version| version >= level::protocol(level))
-    }
-
     /// Whether the program of a peer is known not to support this level.
     pub(super) fn is_older_than(&self, id: NodeId, level: u32) -> bool {
-        self.peer(id).version.is_some() && !self.supports(id, level)
+        self.peer(id).level.is_some_and(|supported| supported < level)
     }
 
     /// How the other members were started, for those that have sent it.
@@ -348,11 +339,11 @@ impl Links {
 
     /// The reason to refuse `hello`, if there is one.
     ///
-    /// `rules` are the lowest protocol version of the present epoch, its number, and the time since which the disk that
+    /// `rules` are the level of the cluster, the present epoch, and the time since which the disk that
     /// votes for the member must have been gone for another one to take its place.
-    fn objection(&self, from: NodeId, hello: &Hello, (least, epoch, gone): (u16, Epoch, Time)) -> Option<LinkRefusal> {
+    fn objection(&self, from: NodeId, hello: &Hello, (least, epoch, gone): (u32, Epoch, Time)) -> Option<LinkRefusal> {
         let peer = self.peer(from);
-        if hello.versions.0 > self.version || hello.versions.1 < least {
+        if hello.levels.0 > self.level || hello.levels.1 < least {
             Some(LinkRefusal::Version)
         } else if hello.genesis != self.genesis {
             Some(LinkRefusal::Genesis)
@@ -422,7 +413,7 @@ impl Replica {
 
     fn say_hello(&mut self, turn: &mut Turn, to: NodeSet, answer: bool) {
         let hello = Hello {
-            versions: (VERSION_MIN, self.links.version),
+            levels: (level::FIRST, self.links.level),
             node: self.me,
             nonce: self.links.nonce,
             incarnation: self.incarnation,
@@ -435,10 +426,7 @@ impl Replica {
     }
 
     pub(super) fn hello(&mut self, turn: &mut Turn, from: NodeId, hello: Hello) {
-        // An older program would take an epoch for a very high round, and count wrong quorums.
-        let has_changed = self.epoch() > Epoch::ZERO || self.boundary().is_some();
-        let least = if has_changed { level::protocol(self.log.history().level()) } else { VERSION_MIN };
-        let rules = (least, self.epoch(), turn.now - self.options.heartbeat);
+        let rules = (self.log.history().level(), self.epoch(), turn.now - self.options.heartbeat);
         if let Some(why) = self.links.objection(from, &hello, rules) {
             turn.note(Note::RefusedLink { peer: from, why });
             let (nonce, incarnation) = (hello.nonce, hello.incarnation);
@@ -473,10 +461,7 @@ impl Replica {
             self.say_hello(turn, NodeSet::only(from), false);
         }
         // The peer has this node's Hello by now: its own was the answer to it, or has just been answered.
-        if is_new
-            && hello.versions.1 >= LAUNCHED_SINCE
-            && let Some(launch) = &self.options.launch
-        {
+        if is_new && let Some(launch) = &self.options.launch {
             turn.send(NodeSet::only(from), PeerMessage::Launched(launch.clone()));
         }
     }
@@ -548,8 +533,7 @@ impl Replica {
         // vote. A stranger cannot stop a node that has founded. Before the founding, any refusal means a wrong setting.
         let is_outdated = match why {
             LinkRefusal::Incarnation => true,
-            // To a disk that knows the founding, only a program of the first level says this. It takes the disks that
-            // founded the cluster for the only ones.
+            // If this disk knows the founding by now, the refusal answers a `Hello` from before that.
             LinkRefusal::Disk => !self.links.founded,
             // The sender may not have heard yet that this disk has replaced the other one.
             LinkRefusal::Taken(epoch) => !self.links.votes || epoch > self.epoch(),

@@ -24,7 +24,6 @@ use crate::{
     batch::{Batch, BatchBuilder},
     ids::{ConnectionId, Digest, Index},
     interface::Note,
-    level,
     message::Refusal,
     time::Time,
 };
@@ -201,7 +200,7 @@ impl Replica {
         }
         leader.stamped = (log_time, turn.now);
         leader.counts_since = commit_index;
-        if self.log.history().level() >= level::MEMBERS {
+        if !self.log.history().ahead(commit_index).disks.is_empty() {
             // Removed members wait for the first entry of the epoch.
             leader.fill_until(Some(self.epochs.first));
         }

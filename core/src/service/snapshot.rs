@@ -24,7 +24,7 @@ use crate::{
     time::Time,
 };
 use alloc::vec::Vec;
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::{Deserialize, Serialize};
 
 /// Maximum number of keys visited in one step. Keys created after the snapshot started are skipped, which also takes
 /// time.
@@ -45,59 +45,42 @@ struct Head {
 }
 
 impl Head {
-    /// The epoch of the first configuration follows the head, unless it is the first epoch. Then come the disks that
-    /// vote in each epoch, and then the addresses in each, as far as the level of the cluster has them.
+    /// Once a change is committed, the head is followed by the [`Details`] of each configuration.
     fn encode<S: Service>(machine: &Machine<S>, history: &ConfigurationHistory) -> Vec<u8> {
         let (index, log_time, counting) = (machine.applied(), machine.log_time(), machine.counting());
-        let (parts, level) = (history.parts(), history.level());
-        let configurations = parts.iter().map(|(first, change)| (*first, change.draft.clone())).collect();
+        let split = |(first, Change { epoch, level, draft, disks, addresses })| {
+            ((first, draft), (epoch, level, disks, addresses))
+        };
+        let (configurations, details): (Vec<_>, Vec<Details>) = history.parts().into_iter().map(split).unzip();
         let head = Self { index, log_time, counting, configurations };
-        let mut part = postcard::to_allocvec(&head).expect("plain values encode");
-        let epoch = parts[0].1.epoch;
-        if epoch > Epoch::ZERO || level > level::FIRST {
-            part.extend_from_slice(&epoch.0.to_le_bytes());
-        }
-        let (disks, addresses): (Vec<_>, Vec<_>) = parts.into_iter().map(|(_, it)| (it.disks, it.addresses)).unzip();
-        if level >= level::DISKS {
-            part = postcard::to_extend(&disks, part).expect("plain values encode");
-        }
-        if level >= level::MEMBERS {
-            part = postcard::to_extend(&addresses, part).expect("plain values encode");
-        }
-        part
+        let part = postcard::to_allocvec(&head).expect("plain values encode");
+        if details == [GENESIS] { part } else { postcard::to_extend(&details, part).expect("plain values encode") }
     }
 
     /// Reads a head, and its configurations.
     fn read(part: &[u8]) -> Result<(Self, Vec<(Index, Change)>), BadSnapshot> {
         let (mut head, rest) = postcard::take_from_bytes::<Self>(part).map_err(|_| BadSnapshot)?;
         let configurations = core::mem::take(&mut head.configurations);
-        let (epoch, mut rest) = match rest.split_first_chunk() {
-            None if rest.is_empty() => (0, rest),
-            None | Some(([0, 0, 0, 0], [])) => return Err(BadSnapshot),
-            Some((epoch, rest)) => (u32::from_le_bytes(*epoch), rest),
+        let (details, rest): (Vec<Details>, _) = match rest {
+            [] => (Vec::from([GENESIS]), rest),
+            _ => postcard::take_from_bytes(rest).map_err(|_| BadSnapshot)?,
         };
-        let disks: Vec<Vec<DiskNonce>> = take_lists(&mut rest, configurations.len())?;
-        let addresses: Vec<Vec<Addresses>> = take_lists(&mut rest, configurations.len())?;
-        let counted = [head.index.0, head.log_time.0].iter().all(|count| *count <= COUNT_MAX);
-        if !counted || !rest.is_empty() || epoch > u32::MAX / 2 {
+        let counted = [head.index.0, head.log_time.0].iter().all(|count| *count <= COUNT_MAX)
+            && details.iter().all(|(epoch, ..)| epoch.0 <= u32::MAX / 2)
+            && details.is_sorted_by(|one, next| one.0.next() == next.0);
+        if !counted || !rest.is_empty() || details.len() != configurations.len() {
             return Err(BadSnapshot);
         }
-        let parts = configurations.into_iter().zip(disks.into_iter().zip(addresses)).zip((epoch..).map(Epoch));
-        let parts = parts
-            .map(|(((first, draft), (disks, addresses)), epoch)| (first, Change { epoch, draft, disks, addresses }));
-        Ok((head, parts.collect()))
+        let join = |((first, draft), (epoch, level, disks, addresses))| {
+            (first, Change { epoch, level, draft, disks, addresses })
+        };
+        Ok((head, configurations.into_iter().zip(details).map(join).collect()))
     }
 }
 
-/// Takes one list for each of `count` configurations. At the end of `bytes` all of them are empty.
-fn take_lists<T: DeserializeOwned + Clone>(bytes: &mut &[u8], count: usize) -> Result<Vec<Vec<T>>, BadSnapshot> {
-    if bytes.is_empty() {
-        return Ok(alloc::vec![Vec::new(); count]);
-    }
-    let (lists, rest): (Vec<Vec<T>>, _) = postcard::take_from_bytes(bytes).map_err(|_| BadSnapshot)?;
-    *bytes = rest;
-    if lists.len() == count { Ok(lists) } else { Err(BadSnapshot) }
-}
+/// The epoch of a configuration, its level, the disks that vote under it, and their addresses.
+type Details = (Epoch, u32, Vec<DiskNonce>, Vec<Addresses>);
+const GENESIS: Details = (Epoch::ZERO, level::FIRST, Vec::new(), Vec::new());
 
 /// Produces the snapshot of a [`Machine`]. The machine itself remembers which keys are already in the snapshot, so each
 /// call must pass the same machine.

@@ -2,8 +2,8 @@
 //! communicate, and stored frames could not be read.
 
 use super::{samples::*, *};
-use crate::message::{ClientResponse, PeerMessage};
-use alloc::{format, string::String, vec::Vec};
+use crate::message::PeerMessage;
+use alloc::{format, string::String};
 use core::fmt::Debug;
 use expect_test::{Expect, expect};
 
@@ -321,28 +321,5 @@ fn the_bytes_of_client_responses_stay_what_they_are() {
         SnapshotBlock b505030003000000100000008dde650cb22c828b
           0b051070617274206f6620612073747265616d
     "#]];
-    check(&split_responses().0, &expected);
-}
-
-#[test]
-fn the_bytes_of_later_client_responses_stay_what_they_are() {
-    let expected = expect![[r#"
-        Voters b50503002a000000000000004930120348f1181f
-          0d0502090100004000000080b09dc2df018080808001086b762d73746f7265020108010004010701
-          0605
-        Roster b50503007d00000000000000b670c0e3d0aac7b6
-          0e050001000c02090100004000000080b09dc2df018080808001086b762d73746f72650301000801
-          076e303a3830393001076e303a383038300001c08db7010001050401076e303a3830393001076e30
-          3a383038300001c08db701010901070106050100004000000080b09dc2df018080808001086b762d
-          73746f7265
-        Progress b505030004000000000000006761acefa1e2c639
-          0f000501
-    "#]];
-    check(&split_responses().1, &expected);
-}
-
-/// The responses of the first versions, and those about changes of the members and about progress.
-fn split_responses() -> (Vec<ClientResponse>, Vec<ClientResponse>) {
-    use ClientResponse::{Progress, Roster, Voters};
-    responses().into_iter().partition(|response| !matches!(response, Voters { .. } | Roster { .. } | Progress { .. }))
+    check(&responses(), &expected);
 }

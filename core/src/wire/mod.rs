@@ -45,6 +45,6 @@ pub use payload::Framed;
 /// First byte of every frame. No UTF-8 text starts with it.
 pub const MAGIC: u8 = 0xb5;
 /// Version of the frame layout and of the messages in it.
-pub const VERSION: u8 = 5;
+pub const VERSION: u8 = 6;
 /// Bytes of the head, which has a fixed size.
 pub const HEAD_LEN: usize = 20;

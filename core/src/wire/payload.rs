@@ -218,14 +218,6 @@ impl<P> ClientRequest<P> {
             ClientRequest::Unwatch { tag } => ClientRequest::Unwatch { tag },
             ClientRequest::Snapshot { tag, above } => ClientRequest::Snapshot { tag, above },
             ClientRequest::SnapshotBlock { tag, seal, number } => ClientRequest::SnapshotBlock { tag, seal, number },
-            ClientRequest::Configuration { tag } => ClientRequest::Configuration { tag },
-            ClientRequest::Change { tag, epoch, ref draft } => {
-                ClientRequest::Change { tag, epoch, draft: draft.clone() }
-            }
-            ClientRequest::Voters { tag } => ClientRequest::Voters { tag },
-            ClientRequest::ChangeVoters { tag, epoch, ref draft, ref disks } => {
-                ClientRequest::ChangeVoters { tag, epoch, draft: draft.clone(), disks: disks.clone() }
-            }
             ClientRequest::Inquire { request } => ClientRequest::Inquire { request },
             ClientRequest::Roster { tag } => ClientRequest::Roster { tag },
             ClientRequest::ChangeMembers { tag, ref change, force } => {
@@ -259,9 +251,6 @@ impl<P> ClientResponse<P> {
             ClientResponse::Members { tag, node, cluster, ref members } => {
                 ClientResponse::Members { tag, node, cluster, members: members.clone() }
             }
-            ClientResponse::Configuration { tag, ref configuration } => {
-                ClientResponse::Configuration { tag, configuration: configuration.clone() }
-            }
             ClientResponse::Report { tag, ref report } => ClientResponse::Report { tag, report: report.clone() },
             ClientResponse::Events { tag, from, next, ref payload } => {
                 ClientResponse::Events { tag, from, next, payload: hold(payload)? }
@@ -272,7 +261,6 @@ impl<P> ClientResponse<P> {
             ClientResponse::SnapshotBlock { tag, ref payload } => {
                 ClientResponse::SnapshotBlock { tag, payload: hold(payload)? }
             }
-            ClientResponse::Voters { tag, ref voters } => ClientResponse::Voters { tag, voters: voters.clone() },
             ClientResponse::Roster { tag, ref roster } => ClientResponse::Roster { tag, roster: roster.clone() },
         })
     }

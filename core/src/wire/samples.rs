@@ -61,7 +61,7 @@ fn seal() -> SnapshotSeal {
 pub(super) fn peer_messages() -> Vec<PeerMessage> {
     let (nonce, incarnation) = (DiskNonce(7 << 100), Incarnation(4));
     let hello = Hello {
-        versions: (1, 1),
+        levels: (1, 1),
         node: NodeId(63),
         nonce,
         incarnation,
@@ -179,10 +179,6 @@ pub(super) fn requests() -> Vec<ClientRequest> {
         ClientRequest::Unwatch { tag },
         ClientRequest::Snapshot { tag, above: Index(5) },
         ClientRequest::SnapshotBlock { tag, seal: seal(), number: 3 },
-        ClientRequest::Configuration { tag },
-        ClientRequest::Change { tag, epoch: Epoch(3), draft: Box::new(ConfigurationDraft::default()) },
-        ClientRequest::Voters { tag },
-        ClientRequest::ChangeVoters { tag, epoch: Epoch(3), draft: Box::default(), disks: change().disks },
         ClientRequest::Roster { tag },
         ClientRequest::ChangeMembers { tag, change: Box::new(change()), force: true },
         ClientRequest::Inquire { request: RequestKey::Write(SESSION, Sequence(9)) },
@@ -192,6 +188,7 @@ pub(super) fn requests() -> Vec<ClientRequest> {
 fn change() -> Change {
     Change {
         epoch: Epoch(3),
+        level: 2,
         draft: ConfigurationDraft::default(),
         disks: vec![DiskNonce(8)],
         addresses: vec![addresses()],
@@ -218,18 +215,12 @@ fn roster() -> Roster {
         leader: Some(NodeId(0)),
         commit_index: Index(12),
         in_force: in_force(),
-        level: 3,
+        level: 2,
         voters: [(NodeId(0), disk(8, None))].into(),
         learners: [(NodeId(5), disk(4, Some(Index(9))))].into(),
-        founded: voters().founded,
+        founded: Some(Founded { cluster: ClusterId(7), disks: vec![DiskNonce(6)], genesis: 5 }),
         genesis: ConfigurationDraft::default(),
     }
-}
-
-fn voters() -> Voters {
-    let founded = Founded { cluster: ClusterId(7), disks: vec![DiskNonce(6)], genesis: 5 };
-    let learners = [(NodeId(0), DiskNonce(4))].into();
-    Voters { in_force: in_force(), level: 2, disks: change().disks, learners, founded: Some(founded) }
 }
 
 fn in_force() -> InForce {
@@ -269,7 +260,6 @@ pub(super) fn responses() -> Vec<ClientResponse> {
             payload: Bytes::from_static(b"OK"),
         },
         ClientResponse::Done { tag },
-        ClientResponse::Configuration { tag, configuration: Box::new(in_force()) },
         ClientResponse::Read { tag, revision: Revision(100), payload: Bytes::from(vec![b'r'; 3000]) },
         ClientResponse::Refused { request: RequestKey::Tag(tag), refusal: Refusal::NotReady },
     ];
@@ -315,7 +305,6 @@ pub(super) fn responses() -> Vec<ClientResponse> {
     let snapshot = Some(Box::new(DurableSnapshot { seal: seal(), revision: Revision(100) }));
     all.extend([snapshot, None].map(|snapshot| ClientResponse::Snapshot { tag, snapshot, written: 1 << 20 }));
     all.push(ClientResponse::SnapshotBlock { tag, payload: Bytes::from_static(b"part of a stream") });
-    all.push(ClientResponse::Voters { tag, voters: Box::new(voters()) });
     all.push(ClientResponse::Roster { tag, roster: Box::new(roster()) });
     all.push(ClientResponse::Progress { request: RequestKey::Tag(tag), is_pending: true });
     all

@@ -61,7 +61,7 @@ use crate::{
     forge, recover,
 };
 use iosdb_core::{
-    ids::{Index, NodeId, OpId, Sequence},
+    ids::{DiskNonce, Index, NodeId, OpId, Sequence},
     interface::{DiskError, DiskResult, Input},
     membership::{Addresses, Disk, Edit, EditError, Setting},
     message::{ClientRequest, Role},
@@ -233,7 +233,7 @@ fn replace(cluster: &mut Cluster, name: &str, id: NodeId) -> Result<(), String> 
     }
     if name != "put-back" {
         let others = cluster.ids().into_iter().filter_map(|id| cluster.node(id).ok());
-        let founded = others.filter_map(|node| node.voters().founded).next().filter(|_| name == "replace");
+        let founded = others.filter_map(|node| node.roster().founded).next().filter(|_| name == "replace");
         cluster.format(id, u128::from(id.0) + 101, founded);
         return Ok(());
     }
@@ -306,7 +306,8 @@ fn change(cluster: &mut Cluster, id: NodeId, settings: &[&str]) -> Result<(), St
     }
     // Scripts are about the checks of the leader, so those of the client are left out.
     let mut roster = cluster.node(id)?.roster();
-    for (learner, nonce) in cluster.node(id)?.voters().learners {
+    for learner in edit.add.union(edit.replace).iter().filter(|learner| cluster.is_up(*learner)) {
+        let nonce = DiskNonce(u128::from(learner.0) + 101);
         let disk = Disk { nonce, addresses: Addresses::default(), silent: None, commit_index: None };
         roster.learners.insert(learner, disk);
     }

@@ -1,12 +1,15 @@
 //! Levels of a cluster: its data directories open for ever, and older programs open them until the level is raised.
 //!
 //! `level-1.txt` and the others are data directories, written by the first program with that level. They must never
-//! change. Parts that are not listed are zero.
+//! change. Parts that are not listed are zero. To add one, list it as an empty file, and run the tests with
+//! `UPDATE_EXPECT=1`.
+
+mod recording;
 
 use iosdb_core::{
     Node, NodeConfig, OpenError,
     batch::Batch,
-    configuration::{Configuration, ConfigurationDraft},
+    configuration::{Change, Configuration, ConfigurationDraft},
     ids::{ConnectionId, NodeId},
     interface::{DiskAction, FileId, Input, Output},
     level,
@@ -17,8 +20,7 @@ use iosdb_core::{
 };
 use iosdb_store::Store;
 
-const DIRECTORIES: [(u32, &str); 3] =
-    [(1, include_str!("level-1.txt")), (2, include_str!("level-2.txt")), (3, include_str!("level-3.txt"))];
+const DIRECTORIES: [(u32, &str); 2] = [(1, include_str!("level-1.txt")), (2, include_str!("level-2.txt"))];
 
 /// The files of a data directory.
 fn read(text: &str) -> RamDisk {
@@ -47,10 +49,14 @@ fn read(text: &str) -> RamDisk {
     disk
 }
 
+fn genesis() -> Configuration {
+    Configuration::new(ConfigurationDraft { window: 4, ..Default::default() }).unwrap()
+}
+
 /// Opens the directory with a program that supports levels up to `level`.
 fn open(disk: &mut RamDisk, level: u32) -> Result<Node<Store>, OpenError> {
-    let configuration = Configuration::new(ConfigurationDraft { window: 4, ..Default::default() }).unwrap();
-    let config = NodeConfig { node: NodeId(0), configuration, options: Options { level, ..Options::default() } };
+    let config =
+        NodeConfig { node: NodeId(0), configuration: genesis(), options: Options { level, ..Options::default() } };
     Node::open(config, Store::default(), 1, Time::ZERO, disk)
 }
 
@@ -77,39 +83,45 @@ fn leads(node: &Node<Store>) -> bool {
     node.status().role == Role::Leader
 }
 
-/// The format of the identity that this action writes.
-fn format_of(action: &DiskAction) -> Option<u32> {
+/// The level in the identity that this action writes: the last byte of the content of a slot.
+fn level_of(action: &DiskAction) -> Option<u32> {
     let DiskAction::Write { file: FileId::Identity, writes } = action else { return None };
-    writes.first().map(|(_, slot)| u32::from_le_bytes(slot[8..12].try_into().unwrap()))
+    let (_, slot) = writes.first()?;
+    let length = u32::from_le_bytes(slot[12..16].try_into().unwrap()) as usize;
+    Some(slot[16 + length - 1].into())
 }
 
 #[test]
 fn every_program_opens_the_data_directories_of_all_levels() {
     for (level, text) in DIRECTORIES {
+        if text.is_empty() {
+            let path = format!("{}/tests/levels/level-{level}.txt", env!("CARGO_MANIFEST_DIR"));
+            expect_test::expect_file![path].assert_eq(&recording::directory(level));
+            continue;
+        }
         let mut disk = read(text);
         let mut node = open(&mut disk, level::NEWEST).unwrap();
         run(&mut node, &mut disk, leads);
         let value = |key: &[u8]| node.service().get(key).map(|(value, _)| value.to_vec());
         let expected = [Some(b"4".to_vec()), Some(b"2".to_vec()), Some(b"3".to_vec()), None];
         assert_eq!([b"a", b"b", b"c", b"d"].map(|key| value(key)), expected, "level {level}");
-        assert_eq!((node.voters().level, node.configuration().window()), (level, 7));
+        assert_eq!((node.roster().level, node.configuration().window()), (level, 7));
     }
 }
 
 #[test]
 fn an_older_program_opens_a_directory_until_the_level_is_raised() {
     for (old, text) in DIRECTORIES.into_iter().filter(|(level, _)| *level < level::NEWEST) {
-        // The format of the identity that programs of the old level refuse.
-        let (new, refused) = (old + 1, old + 5);
+        let new = old + 1;
         let mut disk = read(text);
         for level in [old, new, old, new] {
             let mut node = open(&mut disk, level).unwrap();
             let written = run(&mut node, &mut disk, leads);
-            assert!(written.iter().filter_map(format_of).all(|format| format < refused), "level {old}");
+            assert!(written.iter().filter_map(level_of).all(|level| level == old), "level {old}");
         }
         let mut node = open(&mut disk, new).unwrap();
         run(&mut node, &mut disk, leads);
-        let change = node.roster().as_change().at_level(new);
+        let change = Change { level: new, ..node.roster().as_change() };
         let request = ClientRequest::ChangeMembers { tag: 1, change: Box::new(change.clone()), force: false };
         node.step(Time::ZERO, Input::Client { connection: ConnectionId(1), request }, &mut Vec::new());
         let written = run(&mut node, &mut disk, |node| node.epoch() == change.epoch && leads(node));
@@ -123,7 +135,7 @@ fn an_older_program_opens_a_directory_until_the_level_is_raised() {
             _ => false,
         };
         let at = written.iter().position(is_change).expect("the change is written");
-        assert_eq!(written[..at].iter().filter(|action| format_of(action) == Some(refused)).count(), 2);
+        assert_eq!(written[..at].iter().filter(|action| level_of(action) == Some(new)).count(), 2);
         assert_eq!(open(&mut disk, old).err(), Some(OpenError::Level(new)));
     }
 }

@@ -5,7 +5,6 @@ use crate::driver::one_shot::{AskError, ask_member, find_cluster};
 use iosdb_core::{
     configuration::Change,
     ids::{ClusterId, NodeId},
-    level,
     membership::{Edit, EditError, Roster},
     message::{ClientRequest, ClientResponse},
     time::{Span, Time},
@@ -104,10 +103,6 @@ impl Operator {
         match ask_member(self.cluster, endpoint, &ClientRequest::Roster { tag: 0 }, ROSTER_WITHIN) {
             Ok(ClientResponse::Roster { roster, .. }) => Ok(*roster),
             Ok(_) => Err("it gave an unexpected answer".to_owned()),
-            // It has just said which cluster it belongs to. A member closes the connection on an unknown request.
-            Err(AskError::NoAnswer(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                Err("its program is too old; upgrade it first".to_owned())
-            }
             Err(error) => Err(io::Error::from(error).to_string()),
         }
     }
@@ -183,7 +178,7 @@ impl Operator {
         ask_member(self.cluster, self.endpoints[0].as_str(), request, left)
     }
 
-    /// Waits until the epoch of `change` is in force. If the change names the members, that includes the first entry
+    /// Waits until the epoch of `change` is in force. If the change names the disks, that includes the first entry
     /// of the epoch: only then may the disks of removed members be destroyed.
     fn await_epoch(&mut self, change: &Change) -> Result<Roster, ChangeError> {
         // The last refusal may have come just before the end of the time.
@@ -197,7 +192,7 @@ impl Operator {
                         false => ChangeError::Unknown(format!("a later change has led to epoch {epoch}")),
                     });
                 }
-                if roster.level < level::MEMBERS || roster.commit_index >= roster.in_force.first {
+                if change.disks.is_empty() || roster.commit_index >= roster.in_force.first {
                     return Ok(roster);
                 }
             }

@@ -353,12 +353,8 @@ impl World {
             | ClientRequest::Suggest { .. }
             | ClientRequest::Report { .. }
             | ClientRequest::Transfer { .. }
-            | ClientRequest::Configuration { .. }
-            | ClientRequest::Change { .. }
-            | ClientRequest::Voters { .. }
             | ClientRequest::Roster { .. }
             | ClientRequest::ChangeMembers { .. }
-            | ClientRequest::ChangeVoters { .. }
             | ClientRequest::Watch { .. }
             | ClientRequest::WatchCredit { .. }
             | ClientRequest::Unwatch { .. }

@@ -350,8 +350,6 @@ fn text(output: &ClientOutput) -> String {
             ClientRequest::Members { tag } => format!("{endpoint} <- members ({tag})"),
             ClientRequest::Report { tag } => format!("{endpoint} <- report ({tag})"),
             ClientRequest::Transfer { tag, .. } => format!("{endpoint} <- transfer ({tag})"),
-            ClientRequest::Configuration { tag } => format!("{endpoint} <- configuration ({tag})"),
-            ClientRequest::Change { tag, .. } => format!("{endpoint} <- change ({tag})"),
             ClientRequest::Suggest { tag } => format!("{endpoint} <- suggest ({tag})"),
             ClientRequest::Watch { tag, from, credit, payload } => {
                 format!("{endpoint} <- watch ({tag}) from {from}, credit {credit}: {}", quoted(payload))
@@ -361,10 +359,8 @@ fn text(output: &ClientOutput) -> String {
             ClientRequest::Unwatch { tag } => format!("{endpoint} <- unwatch ({tag})"),
             ClientRequest::Snapshot { .. }
             | ClientRequest::SnapshotBlock { .. }
-            | ClientRequest::Voters { .. }
             | ClientRequest::Roster { .. }
-            | ClientRequest::ChangeMembers { .. }
-            | ClientRequest::ChangeVoters { .. } => unreachable!("only operators ask for that"),
+            | ClientRequest::ChangeMembers { .. } => unreachable!("only operators ask for that"),
         },
         ClientOutput::Learned { endpoint, address } => format!("{endpoint} is at {address}"),
         ClientOutput::Complete { operation, outcome } => match outcome {

@@ -125,7 +125,7 @@ fn without_persistence_nothing_is_written_and_everything_counts_as_durable() {
 
 /// If these numbers change, the format has changed: that needs a new version.
 #[test]
-fn the_format_is_that_of_version_4() {
+fn the_format_is_that_of_version_8() {
     let options = options(8, 4096);
     let mut bench = Bench::running(Disk::formatted(), &options);
     bench.journal.promise(view(2));
@@ -139,6 +139,6 @@ fn the_format_is_that_of_version_4() {
     bench.disk.write(FileId::Segment(1), crate::journal::segment::data_offset(8) + 100, b"rot");
     let bench = bench.reopen(&options);
     let hashes: Vec<u64> = bench.disk.files.values().map(|bytes| xxhash_rust::xxh3::xxh3_64(bytes)).collect();
-    let expected = [0x3b36_1a6f_16ad_e542, 0x07c5_ede0_7694_d495, 0x1f3f_bb29_c61b_2801];
+    let expected = [0xe6a7_2408_8284_a73f, 0x9a59_90e2_995a_4005, 0x5586_a4d3_38a2_7fde];
     assert_eq!(hashes, expected, "identity and two segments: {hashes:x?}");
 }

@@ -253,13 +253,13 @@ fn a_directory_that_does_not_open_says_why_and_what_to_do() {
     check(
         |disk| of_another_version(&mut Rc::make_mut(disk.files.get_mut(&FileId::Identity).unwrap())[..BLOCK]),
         expect![[r#"
-            identity has format 9, and this version of Ios reads format 4 only. Start the
+            identity has format 9, and this version of Ios reads format 8 only. Start the
             version of Ios that wrote it"#]],
     );
     check(
         |disk| of_another_version(&mut Rc::make_mut(disk.files.get_mut(&FileId::Segment(1)).unwrap())[..BLOCK]),
         expect![[r#"
-            log/00000001.seg has format 9, and this version of Ios reads format 4 only.
+            log/00000001.seg has format 9, and this version of Ios reads format 8 only.
             Start the version of Ios that wrote it"#]],
     );
     check(

@@ -36,11 +36,11 @@ fn a_snapshot_holds_the_configuration_of_its_index_and_the_next_one() {
     load.apply();
     let (index, state_hash) = (load.machine.applied(), load.machine.state_hash());
     let genesis = load.history.latest().clone();
-    for (at, epoch, level) in [(1, 1, 1), (70, 2, 2), (140, 3, 1), (210, 4, 3), (280, 5, 1)] {
+    for (at, epoch, named) in [(1, 1, 0), (70, 2, 1), (140, 3, 0), (210, 4, 2), (280, 5, 0)] {
         let draft = ConfigurationDraft { window: 60, ..genesis.draft().clone() };
-        let change =
-            Change { epoch: Epoch(epoch), draft, disks: vec![DiskNonce(1)], addresses: vec![Default::default()] };
-        load.history.see(Index(at), &Batch::change(&change.at_level(level)));
+        let (disks, addresses) = (vec![DiskNonce(1); named.min(1)], vec![Default::default(); named / 2]);
+        let change = Change { epoch: Epoch(epoch), level: named.max(1) as u32, draft, disks, addresses };
+        load.history.see(Index(at), &Batch::change(&change));
         let whole = load.snapshot();
         let mut restorer = Restorer::begin(&load.machine, &genesis);
         let restored = restorer.take(&whole[0]).and_then(|()| restorer.finish(index, state_hash));

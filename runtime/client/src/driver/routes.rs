@@ -50,10 +50,6 @@ impl Routes {
             | ClientRequest::Unwatch { tag }
             | ClientRequest::Snapshot { tag, .. }
             | ClientRequest::SnapshotBlock { tag, .. }
-            | ClientRequest::Configuration { tag }
-            | ClientRequest::Change { tag, .. }
-            | ClientRequest::Voters { tag }
-            | ClientRequest::ChangeVoters { tag, .. }
             | ClientRequest::Roster { tag }
             | ClientRequest::ChangeMembers { tag, .. } => *tag = *tag * self.lanes + lane as u64,
         }
@@ -79,8 +75,6 @@ impl Routes {
             | ClientResponse::Events { tag, .. }
             | ClientResponse::Snapshot { tag, .. }
             | ClientResponse::SnapshotBlock { tag, .. }
-            | ClientResponse::Configuration { tag, .. }
-            | ClientResponse::Voters { tag, .. }
             | ClientResponse::Roster { tag, .. } => {
                 let lane = *tag % self.lanes;
                 *tag /= self.lanes;

@@ -290,7 +290,7 @@ impl PeerSide {
 
 fn hello(node: NodeId) -> PeerMessage {
     PeerMessage::Hello(Box::new(Hello {
-        versions: (1, 1),
+        levels: (1, 1),
         node,
         nonce: DiskNonce(u128::from(node.0)),
         incarnation: Incarnation(1),

@@ -52,12 +52,11 @@ kinds! {
     LinkRefusal { Incarnation } never { Version Genesis Cluster Stranger Disk Taken };
     ClientRequest {
         Hello Register Write KeepAlive Close Read Status Members ParticipantRead StaleRead Suggest Transfer Report Watch
-        WatchCredit Unwatch Snapshot SnapshotBlock Configuration Change Voters ChangeVoters Roster ChangeMembers
-        Inquire
+        WatchCredit Unwatch Snapshot SnapshotBlock Roster ChangeMembers Inquire
     };
     ClientResponse {
-        Welcome Registered Written Done Read Refused Status Members Report Events Snapshot SnapshotBlock Configuration
-        Voters Roster Progress
+        Welcome Registered Written Done Read Refused Status Members Report Events Snapshot SnapshotBlock Roster
+        Progress
     };
     Refusal {
         NotLeader NotReady Overloaded Invalid TooLarge Deposed Expired Stale NotServed NoTransfer NoStorage Compacted

@@ -174,7 +174,7 @@ impl Replacement {
             wants_vote: true,
             addresses: Addresses::default(),
         };
-        Self { change: Change { epoch: Epoch(1), draft, disks, addresses }, report: (new, standing) }
+        Self { change: Change { disks, addresses, ..Change::of_settings(Epoch(1), draft) }, report: (new, standing) }
     }
 }
 

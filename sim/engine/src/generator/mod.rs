@@ -521,7 +521,6 @@ pub(super) mod tests {
         "replace n",
         "upgrades=on",
         "level=2",
-        "level=3",
         "spares=",
         "members n",
         "bandwidth=",

@@ -30,14 +30,12 @@ pub struct Stretch {
     /// The disk that votes for each member, in their order. Empty while these are the disks that founded the cluster.
     pub disks: Vec<DiskNonce>,
     pub quorums: Quorums,
-    /// Whether this change or an earlier one has named the members. From then on removed members stop.
-    pub names_members: bool,
 }
 
 impl Stretch {
-    fn new(first: Index, configuration: &Configuration, disks: Vec<DiskNonce>, names_members: bool) -> Self {
+    fn new(first: Index, configuration: &Configuration, disks: Vec<DiskNonce>) -> Self {
         let draft = configuration.draft().clone();
-        Self { first, last: None, draft, disks, quorums: Quorums::new(configuration), names_members }
+        Self { first, last: None, draft, disks, quorums: Quorums::new(configuration) }
     }
 
     pub fn lease(&self) -> Option<Lease> {
@@ -47,7 +45,7 @@ impl Stretch {
 
 impl Epochs {
     pub fn new(genesis: &Configuration) -> Self {
-        Self { stretches: vec![Stretch::new(Index(1), genesis, Vec::new(), false)], asked: BTreeMap::new() }
+        Self { stretches: vec![Stretch::new(Index(1), genesis, Vec::new())], asked: BTreeMap::new() }
     }
 
     /// An operator asks for a change.
@@ -64,7 +62,7 @@ impl Epochs {
 
     /// Everything up to `index` is chosen. `digest` is the batch at `index`.
     pub fn chosen(&mut self, index: Index, digest: Digest) {
-        let Some((Change { epoch, disks, addresses, .. }, configuration)) = self.asked.get(&digest) else { return };
+        let Some((Change { epoch, disks, .. }, configuration)) = self.asked.get(&digest) else { return };
         let next = self.stretches.len();
         let ending = self.stretches.last_mut().expect("there is always one");
         // The entry belongs to the stretch before the last one if that has not ended yet.
@@ -72,8 +70,7 @@ impl Epochs {
             let last = Index(index.0 + ending.draft.window - 1);
             ending.last = Some(last);
             let disks = if disks.is_empty() { &ending.disks } else { disks }.clone();
-            let names_members = ending.names_members || !addresses.is_empty();
-            self.stretches.push(Stretch::new(last.next(), configuration, disks, names_members));
+            self.stretches.push(Stretch::new(last.next(), configuration, disks));
         }
     }
 

@@ -181,7 +181,7 @@ impl Ghost {
     pub fn is_removed(&self, node: NodeId) -> bool {
         let member = &self.members[usize::from(node.0)];
         let has_voted = !member.joined || member.vouched > View::ZERO;
-        has_voted && self.log.epochs().latest().names_members && self.votes(node, self.last_epoch()) == Ok(false)
+        has_voted && self.votes(node, self.last_epoch()) == Ok(false)
     }
 
     /// A member stops because it has no vote in `epoch`.
@@ -357,8 +357,8 @@ impl Ghost {
             return;
         }
         self.events += 1;
-        if let Some((_, change, _)) = request.change() {
-            return self.log.epochs_mut().asked(&change);
+        if let ClientRequest::ChangeMembers { change, .. } = request {
+            return self.log.epochs_mut().asked(change);
         }
         let (tag, mode) = match request {
             ClientRequest::Read { tag, .. } => (*tag, ReadMode::Leader),

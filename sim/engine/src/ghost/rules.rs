@@ -68,9 +68,6 @@ impl Ghost {
     /// No disk that was removed gets a vote in `epoch`, because it may have stopped for good.
     fn lists_no_removed_disk(&self, epoch: Epoch) -> Result<(), Finding> {
         let before = Epoch(epoch.0 - 1);
-        if !self.log.epochs().of(before)?.names_members {
-            return Ok(());
-        }
         for node in self.everyone.iter().filter(|node| self.members[usize::from(node.0)].nonce.is_some()) {
             let votes = |epoch| self.votes(node, epoch) == Ok(true);
             let vouched = self.members[usize::from(node.0)].vouched;

@@ -437,16 +437,8 @@ fn a_message_that_does_not_survive_its_encoding_is_found() {
         world.encoder = Some(Encoder::default());
         let (nonce, incarnation) = (DiskNonce(u128::MAX), Incarnation(1));
         let founded = Some((ClusterId(1), vec![nonce; disks]));
-        let hello = Hello {
-            versions: (1, 1),
-            node: n0,
-            nonce,
-            incarnation,
-            founded,
-            complete: false,
-            genesis: 1,
-            answer: true,
-        };
+        let hello =
+            Hello { levels: (1, 1), node: n0, nonce, incarnation, founded, complete: false, genesis: 1, answer: true };
         let (to, message) = (NodeSet::only(NodeId(1)), PeerMessage::Hello(Box::new(hello)));
         world.perform(n0, world.processes[0].life, Output::Send { to, message });
         assert_eq!(found(&world), expected);

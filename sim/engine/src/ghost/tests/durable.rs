@@ -56,7 +56,7 @@ fn an_incarnation_that_is_not_durable_is_found_when_it_sends() {
         play.identity(N1, View::ZERO, durable);
         let (nonce, incarnation) = (DiskNonce(1), Incarnation(2));
         let hello = Hello {
-            versions: (1, 1),
+            levels: (1, 1),
             node: N1,
             nonce,
             incarnation,

@@ -68,8 +68,8 @@ impl Argument for Settings {
     }
 
     fn check(&self, scenario: &Scenario, _: bool) -> Result<(), String> {
-        check::require(self.level.is_none_or(|level| (level::DISKS..=level::NEWEST).contains(&level)), || {
-            format!("a change raises the level to {} at least and {} at most", level::DISKS, level::NEWEST)
+        check::require(self.level.is_none_or(|level| (level::FIRST..=level::NEWEST).contains(&level)), || {
+            format!("a change raises the level to {} at least and {} at most", level::FIRST, level::NEWEST)
         })?;
         let configuration = self.applied_to(&scenario.cluster)?;
         scenario.cluster.options.check_for(&configuration).map_err(|error| error.to_string())

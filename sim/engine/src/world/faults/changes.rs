@@ -48,11 +48,11 @@ impl World {
     /// no such member, or if it is down or paused.
     fn ask_to_set(&mut self, target: Target, Settings { values, level }: &Settings) -> bool {
         let Some(roster) = self.roster_of(target) else { return false };
-        let (mut change, before) = (roster.as_change(), &roster.in_force.draft);
+        let mut change = configuration::Change::of_settings(roster.in_force.epoch.next(), roster.in_force.draft);
         values.iter().for_each(|setting| setting.apply(&mut change.draft));
-        let level = before.level_of_change_to(&change.draft).max(level.unwrap_or(level::FIRST));
+        change.level = level.unwrap_or(roster.level);
         self.outcome.counters.count(Counter::ChangesAsked);
-        self.ask_for_change(roster.node, change.at_level(level), false);
+        self.ask_for_change(roster.node, change, false);
         true
     }
 
@@ -69,17 +69,11 @@ impl World {
         }
     }
 
-    /// Asks for a change in the way of the oldest program that knows its level, if the fault budget admits it.
+    /// Asks for a change, if the fault budget admits it.
     fn ask_for_change(&mut self, node: NodeId, change: configuration::Change, force: bool) {
         if Configuration::new(change.draft.clone()).is_ok_and(|configuration| !self.budget.admit(configuration)) {
             return;
         }
-        let (tag, epoch, draft) = (CHANGE, change.epoch, Box::new(change.draft.clone()));
-        let request = match change.level() {
-            level::FIRST => ClientRequest::Change { tag, epoch, draft },
-            level::DISKS => ClientRequest::ChangeVoters { tag, epoch, draft, disks: change.disks },
-            _ => ClientRequest::ChangeMembers { tag, change: Box::new(change), force },
-        };
-        self.ask(node, request);
+        self.ask(node, ClientRequest::ChangeMembers { tag: CHANGE, change: Box::new(change), force });
     }
 }

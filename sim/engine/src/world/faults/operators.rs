@@ -48,8 +48,6 @@ fn questions() -> Vec<ClientRequest> {
         ClientRequest::Status { tag: 2 },
         ClientRequest::Report { tag: 3 },
         ClientRequest::Members { tag: 4 },
-        ClientRequest::Configuration { tag: 10 },
-        ClientRequest::Voters { tag: 11 },
         ClientRequest::Roster { tag: 12 },
         ClientRequest::KeepAlive { tag: 5, session },
         ClientRequest::Close { tag: 6, session },
