@@ -12,7 +12,7 @@ use iosdb_core::{
     configuration::ConfigurationDraft,
     level,
     membership::{Edit, EditError, Setting},
-    message::{ClientRequest, ClientResponse, InForce},
+    message::{Admin, ClientRequest, ClientResponse, InForce},
     units::{duration, size},
 };
 use std::{fmt::Display, str::FromStr};
@@ -75,7 +75,7 @@ pub fn run(global: &Global, command: &Cluster) -> Result<Exit, Failure> {
 pub fn in_force(global: &Global) -> Result<InForce, Failure> {
     let mut errors = Vec::new();
     let answers = endpoints(global)?.into_iter().filter_map(|endpoint| {
-        let error = match ask(endpoint.as_str(), &ClientRequest::Roster { tag: 0 }, global.timeout) {
+        let error = match ask(endpoint.as_str(), &ClientRequest::new(0, Admin::Roster), global.timeout) {
             Ok(ClientResponse::Roster { roster, .. }) => return Some(roster.in_force),
             Ok(ClientResponse::Refused { refusal, .. }) => refusal.to_string(),
             Ok(_) => "it gave an unexpected answer".to_owned(),

@@ -10,7 +10,7 @@ use iosdb_client::{WRONG_PORT, ask, driver::Driver};
 use iosdb_core::{
     client::{Ask, ClientOptions, OperationId, Outcome},
     ids::Revision,
-    message::{ClientRequest, ReadMode},
+    message::{Body, ClientRequest, ReadMode},
     service::Access,
     time::Span,
 };
@@ -74,7 +74,7 @@ fn local_endpoints() -> Vec<String> {
 /// out: a client does not use a one-member cluster while it cannot tell to which cluster the other endpoints belong.
 fn members_among(listening: Vec<String>) -> Vec<String> {
     let is_member =
-        |address: &String| ask(address.as_str(), &ClientRequest::Members { tag: 0 }, MEMBER_TIMEOUT).is_ok();
+        |address: &String| ask(address.as_str(), &ClientRequest::new(0, Body::Members), MEMBER_TIMEOUT).is_ok();
     let answers: Vec<bool> = std::thread::scope(|scope| {
         let asked: Vec<_> = listening.iter().map(|address| scope.spawn(move || is_member(address))).collect();
         asked.into_iter().map(|answer| answer.join().expect("asking does not panic")).collect()
@@ -87,7 +87,7 @@ fn members_among(listening: Vec<String>) -> Vec<String> {
 /// Fails if each of these endpoints answers as another kind of port, because no retry helps then.
 pub fn check_ports(endpoints: &[String]) -> Result<(), Failure> {
     let wrong = |endpoint: &String| {
-        let answer = ask(endpoint.as_str(), &ClientRequest::Members { tag: 0 }, MEMBER_TIMEOUT);
+        let answer = ask(endpoint.as_str(), &ClientRequest::new(0, Body::Members), MEMBER_TIMEOUT);
         let error = std::io::Error::from(answer.err()?).to_string();
         error.starts_with(WRONG_PORT).then(|| format!("{endpoint} is {error}"))
     };

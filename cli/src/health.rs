@@ -9,7 +9,7 @@ use crate::{
 };
 use iosdb_client::ask_member;
 use iosdb_core::{
-    message::{ClientRequest, ClientResponse},
+    message::{Body, ClientRequest, ClientResponse},
     time::Span,
 };
 use iosdb_net::clock::{Clock, until};
@@ -171,11 +171,11 @@ fn commit(members: &[Member], timeout: Span) -> Result<Span, String> {
     let address = leader.endpoint.as_str();
     let mut clock = Clock::default();
     let begun = clock.now();
-    match ask_member(cluster, address, &ClientRequest::Register { tag: 0 }, timeout) {
+    match ask_member(cluster, address, &ClientRequest::new(0, Body::Register), timeout) {
         Ok(ClientResponse::Registered { session, .. }) => {
             let took = clock.now().since(begun);
             // An error does not matter: the session expires.
-            let close = ClientRequest::Close { tag: 0, session };
+            let close = ClientRequest::new(0, Body::Close { session });
             let _ = ask_member(cluster, address, &close, timeout.min(Span::secs(1)));
             Ok(took)
         }

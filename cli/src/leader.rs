@@ -10,7 +10,7 @@ use crate::{
 use iosdb_client::{AskError, ask, ask_member, find_cluster};
 use iosdb_core::{
     ids::NodeId,
-    message::{ClientRequest, ClientResponse, Refusal},
+    message::{Body, ClientRequest, ClientResponse, Refusal},
 };
 use std::collections::VecDeque;
 
@@ -48,7 +48,7 @@ pub fn command(global: &Global, request: &ClientRequest) -> Result<(String, Clie
 
 /// The client address of `node`, as the member at `endpoint` knows it.
 fn address(endpoint: &str, node: NodeId, global: &Global) -> Option<String> {
-    match ask(endpoint, &ClientRequest::Members { tag: 0 }, global.timeout).ok()? {
+    match ask(endpoint, &ClientRequest::new(0, Body::Members), global.timeout).ok()? {
         ClientResponse::Members { mut members, .. } => members.remove(&node),
         _ => None,
     }

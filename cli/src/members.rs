@@ -10,7 +10,7 @@ use crate::{
 use iosdb_client::{AskError, WRONG_PORT, ask};
 use iosdb_core::{
     ids::{ClusterId, Epoch, NodeId},
-    message::{ClientRequest, ClientResponse, Launch, Report, Role, Status, is_address},
+    message::{Admin, ClientRequest, ClientResponse, Launch, Report, Role, Status, is_address},
     time::{Span, Time},
 };
 use iosdb_net::{
@@ -138,7 +138,7 @@ impl Member {
     fn ask(endpoint: String, timeout: Span) -> Self {
         let mut clock = Clock::default();
         let (begun, begun_ns): (Time, u64) = (clock.now(), unix_ns());
-        let answer = ask(endpoint.as_str(), &ClientRequest::Report { tag: 0 }, timeout);
+        let answer = ask(endpoint.as_str(), &ClientRequest::new(0, Admin::Report), timeout);
         let is_connected = !matches!(answer, Err(AskError::NotDelivered(_)));
         let answer = match answer {
             Ok(ClientResponse::Report { report, .. }) => Ok(*report),

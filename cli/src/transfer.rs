@@ -9,11 +9,11 @@ use crate::{
 use iosdb_client::ask;
 use iosdb_core::{
     ids::NodeId,
-    message::{ClientRequest, ClientResponse, Refusal},
+    message::{Admin, Body, ClientRequest, ClientResponse, Refusal},
 };
 
 pub fn run(global: &Global, to: Option<NodeId>) -> Result<Exit, Failure> {
-    match leader::command(global, &ClientRequest::Transfer { tag: 0, to })? {
+    match leader::command(global, &ClientRequest::new(0, Admin::Transfer { to }))? {
         (endpoint, ClientResponse::Done { .. }) => print(new_leader(&endpoint, global), global),
         (_, ClientResponse::Refused { refusal: Refusal::Deposed { .. }, .. }) => {
             let why = "outcome unknown: the leader stepped down, but no new leader appeared in time; see `ios status`";
@@ -40,7 +40,7 @@ fn print(leader: Option<NodeId>, global: &Global) -> Result<Exit, Failure> {
 
 /// The leader that a member follows.
 fn new_leader(endpoint: &str, global: &Global) -> Option<NodeId> {
-    match ask(endpoint, &ClientRequest::Hello { tag: 0 }, global.timeout).ok()? {
+    match ask(endpoint, &ClientRequest::new(0, Body::Hello), global.timeout).ok()? {
         ClientResponse::Welcome { leader, .. } => leader,
         _ => None,
     }

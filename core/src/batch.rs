@@ -5,17 +5,22 @@
 //! no-op    00
 //! change   03  level u8  the next configuration, in postcard
 //! start    04  time of day u64, in nanoseconds since 1970
-//! client   02  log time u64  count u32  view u64+u8  since u64  command*
+//! client   02  log time u64  count u32  view u64+u8  since u64  (caller? command)*
+//! caller   04  length u8  the caller of all following commands, up to the next one
 //! command  00                                                            register a session
 //!          01  session u64+u32  sequence u64  acked u64  length u32  payload    a request
 //!          02  session u64+u32                                           keep a session alive
 //!          03  session u64+u32                                           close a session
 //! ```
+//! A batch begins with the anonymous [caller](crate::caller). Requests of one connection arrive together, so most of
+//! them add no bytes for theirs.
+//!
 //! All integers are little-endian. A client batch without commands is a tick: it only advances log time. A change has
 //! no commands and no log time. A start has neither. It is only in the log of a
 //! [restored](crate::backup) cluster.
 
 use crate::{
+    caller::{Caller, CallerRef},
     configuration::Change,
     ids::{Digest, Index, NodeId, Sequence, SessionId, View},
     level,
@@ -24,7 +29,7 @@ use crate::{
 };
 use alloc::{sync::Arc, vec::Vec};
 use bytes::Bytes;
-use core::fmt;
+use core::{fmt, ops::Range};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -98,6 +103,7 @@ const REGISTER: u8 = 0;
 const REQUEST: u8 = 1;
 const KEEP_ALIVE: u8 = 2;
 const CLOSE: u8 = 3;
+const CALLER: u8 = 4;
 
 /// Offsets of `view` and `since` in a client batch.
 const VIEW: usize = 1 + 8 + 4;
@@ -106,12 +112,20 @@ const SINCE: usize = VIEW + 9;
 const HEAD: usize = SINCE + 8;
 /// Bytes of an encoded request without its payload.
 pub const REQUEST_OVERHEAD: usize = 1 + 12 + 8 + 8 + 4;
+/// Bytes of an encoded caller besides its own.
+const CALLER_OVERHEAD: usize = 2;
 
 /// A payload of at least this many bytes is *large*: it is not repeated on a timer, but asked about first. For a
 /// smaller one, the question would cost as much as the copy.
 pub const LARGE: usize = 1 << 10;
 
 impl Command {
+    /// Encoded size in bytes, if the command before it has another caller.
+    #[inline]
+    pub fn size_with(&self, caller: CallerRef<'_>) -> usize {
+        self.size() + if caller.is_anonymous() { 0 } else { CALLER_OVERHEAD + caller.bytes().len() }
+    }
+
     /// Encoded size in bytes.
     pub fn size(&self) -> usize {
         match self {
@@ -238,19 +252,34 @@ impl Batch {
 
     /// The commands in order.
     pub fn commands(&self) -> impl Iterator<Item = Command<&[u8]>> {
-        let mut rest = Reader { bytes: self.bytes(), at: HEAD };
-        (0..self.len()).map(move |_| rest.command().expect("checked by decode"))
+        self.calls().map(|(_, command)| command)
     }
 
-    /// Like [`Batch::commands`], with payloads that share the batch's memory.
-    pub fn owned_commands(&self) -> impl Iterator<Item = Command> {
-        self.commands().map(|command| match command {
-            Command::Register => Command::Register,
-            Command::Request { session, sequence, acked, payload } => {
-                Command::Request { session, sequence, acked, payload: self.bytes().slice_ref(payload) }
+    /// The commands in order, each with its caller.
+    pub fn calls(&self) -> impl Iterator<Item = (CallerRef<'_>, Command<&[u8]>)> {
+        let mut rest = Reader::new(self.bytes());
+        (0..self.len()).map(move |_| {
+            let command = rest.command().expect("checked by decode");
+            (rest.caller, command)
+        })
+    }
+
+    /// Like [`Batch::calls`], with payloads that share the batch's memory.
+    pub fn owned_calls(&self) -> impl Iterator<Item = (Caller, Command)> {
+        let mut shared = Caller::ANONYMOUS;
+        self.calls().map(move |(caller, command)| {
+            if shared.borrowed() != caller {
+                shared = caller.to_caller();
             }
-            Command::KeepAlive { session } => Command::KeepAlive { session },
-            Command::Close { session } => Command::Close { session },
+            let command = match command {
+                Command::Register => Command::Register,
+                Command::Request { session, sequence, acked, payload } => {
+                    Command::Request { session, sequence, acked, payload: self.bytes().slice_ref(payload) }
+                }
+                Command::KeepAlive { session } => Command::KeepAlive { session },
+                Command::Close { session } => Command::Close { session },
+            };
+            (shared.clone(), command)
         })
     }
 }
@@ -303,6 +332,8 @@ pub struct BatchBuilder {
     /// The encoded batch so far. Its head is filled in at the end.
     bytes: Vec<u8>,
     count: u32,
+    /// The position of the last caller in `bytes`.
+    caller: Range<usize>,
 }
 
 impl Default for BatchBuilder {
@@ -316,7 +347,7 @@ impl BatchBuilder {
     pub fn with_capacity(capacity: usize) -> Self {
         let mut bytes = Vec::with_capacity(HEAD + capacity);
         bytes.resize(HEAD, 0);
-        Self { bytes, count: 0 }
+        Self { bytes, count: 0, caller: 0..0 }
     }
 
     /// Number of commands.
@@ -333,9 +364,20 @@ impl BatchBuilder {
         self.bytes.len() - HEAD
     }
 
+    /// Adds a command of the anonymous caller.
+    pub fn push(&mut self, command: &Command) {
+        self.push_call(CallerRef::default(), command);
+    }
+
     /// Adds a command at the next position.
     #[inline]
-    pub fn push(&mut self, command: &Command) {
+    pub fn push_call(&mut self, caller: CallerRef<'_>, command: &Command) {
+        let caller = caller.bytes();
+        if self.bytes[self.caller.clone()] != *caller {
+            self.bytes.extend_from_slice(&[CALLER, u8::try_from(caller.len()).expect("callers are bounded")]);
+            self.caller = self.bytes.len()..self.bytes.len() + caller.len();
+            self.bytes.extend_from_slice(caller);
+        }
         match command {
             Command::Register => self.bytes.push(REGISTER),
             Command::Request { session, sequence, acked, payload } => {
@@ -371,7 +413,7 @@ impl BatchBuilder {
         self.bytes[SINCE..HEAD].copy_from_slice(&stamp.since.0.to_le_bytes());
         let batch = Batch::from_checked(Bytes::copy_from_slice(&self.bytes));
         self.bytes.truncate(HEAD);
-        self.count = 0;
+        (self.count, self.caller) = (0, 0..0);
         batch
     }
 
@@ -393,7 +435,7 @@ fn is_batch(bytes: &[u8]) -> bool {
         Some(&CHANGE) => read_change(bytes).is_some(),
         Some(&CLIENT) => {
             let Some(count) = read_u32(bytes, 9) else { return false };
-            let mut rest = Reader { bytes, at: HEAD };
+            let mut rest = Reader::new(bytes);
             (0..count).all(|_| rest.command().is_some()) && rest.at == bytes.len()
         }
         _ => false,
@@ -412,10 +454,20 @@ fn read_change(bytes: &[u8]) -> Option<Change> {
 struct Reader<'a> {
     bytes: &'a [u8],
     at: usize,
+    /// The caller of the last command.
+    caller: CallerRef<'a>,
 }
 
 impl<'a> Reader<'a> {
+    fn new(batch: &'a [u8]) -> Self {
+        Self { bytes: batch, at: HEAD, caller: CallerRef::default() }
+    }
+
     fn command(&mut self) -> Option<Command<&'a [u8]>> {
+        if let [CALLER, length, rest @ ..] = self.bytes.get(self.at..)? {
+            self.caller = CallerRef::from_bytes(rest.get(..usize::from(*length))?);
+            self.at += CALLER_OVERHEAD + usize::from(*length);
+        }
         let tag = *self.bytes.get(self.at)?;
         self.at += 1;
         match tag {
@@ -484,21 +536,14 @@ mod tests {
         ]
     }
 
-    fn owned(command: Command<&[u8]>) -> Command {
-        match command {
-            Command::Register => Command::Register,
-            Command::Request { session, sequence, acked, payload } => {
-                Command::Request { session, sequence, acked, payload: Bytes::copy_from_slice(payload) }
-            }
-            Command::KeepAlive { session } => Command::KeepAlive { session },
-            Command::Close { session } => Command::Close { session },
-        }
+    fn callers() -> [Caller; 4] {
+        ["one", "one", "", "other"].map(|program| Caller::ANONYMOUS.with_program(program))
     }
 
     fn batch() -> Batch {
         let mut builder = BatchBuilder::default();
-        for command in commands() {
-            builder.push(&command);
+        for (caller, command) in callers().iter().zip(commands()) {
+            builder.push_call(caller.borrowed(), &command);
         }
         builder.finish(STAMP)
     }
@@ -506,7 +551,8 @@ mod tests {
     #[test]
     fn a_batch_decodes_to_what_was_put_in() {
         let batch = Batch::decode(batch().bytes().clone()).unwrap();
-        assert_eq!(batch.commands().map(owned).collect::<Vec<_>>(), commands());
+        assert_eq!(batch.owned_calls().unzip(), (callers().to_vec(), commands()));
+        assert_eq!(batch.bytes().windows(3).filter(|bytes| bytes == b"one").count(), 1, "neighbours share a caller");
         assert_eq!((batch.stamp(), batch.len(), batch.is_noop()), (Some(STAMP), 4, false));
         let noop = Batch::decode(Batch::noop().bytes().clone()).unwrap();
         assert_eq!((noop.stamp(), noop.len(), noop.is_noop()), (None, 0, true));

@@ -7,7 +7,7 @@
 //!
 //! ```
 //! use iosdb_core::{Node, NodeConfig, configuration::*, ids::*, interface::*, journal, options::*, ram_disk::*};
-//! use iosdb_core::time::Time;
+//! use iosdb_core::{message::{Body, ClientRequest}, time::Time};
 //! use iosdb_store::Store;
 //!
 //! let members: Vec<NodeId> = (0..3).map(NodeId).collect();
@@ -48,7 +48,7 @@
 //!                 // The leader accepts requests now, so a client registers a session.
 //!                 Output::Note(Note::WindowOpened { .. }) => inputs.push((n, Input::Client {
 //!                     connection: ConnectionId(1),
-//!                     request: iosdb_core::message::ClientRequest::Register { tag: 1 },
+//!                     request: ClientRequest::new(1, Body::Register),
 //!                 })),
 //!                 _ => {}
 //!             }
@@ -72,6 +72,7 @@ extern crate std;
 
 pub mod backup;
 pub mod batch;
+pub mod caller;
 pub mod client;
 pub mod configuration;
 pub mod histogram;

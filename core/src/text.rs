@@ -5,12 +5,12 @@
 //! `key=value`, and a flag is a word that is present or absent. Of a payload only the length is printed.
 
 use crate::{
-    ids::{Incarnation, Index},
+    ids::{Incarnation, Index, NodeId, NodeSet},
     interface::{DiskAction, DiskResult, FileId, Ignored, Input, Learned, Note, Output, StepDown},
     journal::{Extent, Fact, SnapshotSeal, extents},
     message::{
-        AcceptDigest, ClientRequest, ClientResponse, DurableSnapshot, ForwardOutcome, Hello, PeerMessage, Promise,
-        PromiseEntry, RequestKey, Standing, Unknown,
+        AcceptDigest, Admin, Body, ClientRequest, ClientResponse, DurableSnapshot, ForwardOutcome, Hello, PeerMessage,
+        Promise, PromiseEntry, ReadMode, RequestKey, Standing, Unknown,
     },
 };
 use core::fmt::{Debug, Display, Formatter, Result};
@@ -94,7 +94,8 @@ impl Display for Note {
             Note::Installed { index, state_hash } => write!(f, "Installed {index} state={state_hash:016x}"),
             Note::TransferGivenUp { index } => write!(f, "TransferGivenUp {index}"),
             Note::StateDiffers { from, index } => write!(f, "StateDiffers {index} from={from}"),
-            Note::Slow { index, requests, queue, sync, consensus } => {
+            Note::Admin { caller, request } => write!(f, "Admin {request} by {caller}"),
+            Note::Slow { index, requests, queue, sync, consensus, .. } => {
                 write!(f, "Slow {index} requests={requests} queue={queue} sync={sync} consensus={consensus}")
             }
             Note::Suggested { heeded } => {
@@ -291,47 +292,55 @@ impl Display for RequestKey {
     }
 }
 
-impl<P: AsRef<[u8]>> Display for ClientRequest<P> {
+impl Display for ClientRequest {
+    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
+        let tag = self.tag;
+        match &self.body {
+            Body::Hello => write!(f, "Hello tag={tag}"),
+            Body::Members => write!(f, "Members tag={tag}"),
+            Body::Register => write!(f, "Register tag={tag}"),
+            Body::KeepAlive { session } => write!(f, "KeepAlive tag={tag} session={session}"),
+            Body::Close { session } => write!(f, "Close tag={tag} session={session}"),
+            Body::Write { session, sequence, acked, payload, .. } => {
+                write!(f, "Write session={session} sequence={sequence} acked={acked} bytes={}", payload.len())
+            }
+            Body::Read { mode, payload } => {
+                let name = match mode {
+                    ReadMode::Leader => "Read",
+                    ReadMode::Participant => "ParticipantRead",
+                    ReadMode::Stale => "StaleRead",
+                };
+                write!(f, "{name} tag={tag} bytes={}", payload.len())
+            }
+            Body::Inquire { request } => write!(f, "Inquire {request}"),
+            Body::Suggest => write!(f, "Suggest tag={tag}"),
+            Body::Watch { from, credit, payload } => {
+                write!(f, "Watch tag={tag} from={from} credit={credit} bytes={}", payload.len())
+            }
+            Body::WatchCredit { credit } => write!(f, "WatchCredit tag={tag} credit={credit}"),
+            Body::Unwatch => write!(f, "Unwatch tag={tag}"),
+            Body::Admin(admin) => write!(f, "{admin} tag={tag}"),
+        }
+    }
+}
+
+impl Display for Admin {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         match self {
-            ClientRequest::Hello { tag } => write!(f, "Hello tag={tag}"),
-            ClientRequest::Register { tag } => write!(f, "Register tag={tag}"),
-            ClientRequest::Write { session, sequence, acked, payload, .. } => {
-                let bytes = payload.as_ref().len();
-                write!(f, "Write session={session} sequence={sequence} acked={acked} bytes={bytes}")
-            }
-            ClientRequest::KeepAlive { tag, session } => write!(f, "KeepAlive tag={tag} session={session}"),
-            ClientRequest::Close { tag, session } => write!(f, "Close tag={tag} session={session}"),
-            ClientRequest::Read { tag, payload } => write!(f, "Read tag={tag} bytes={}", payload.as_ref().len()),
-            ClientRequest::Status { tag } => write!(f, "Status tag={tag}"),
-            ClientRequest::Members { tag } => write!(f, "Members tag={tag}"),
-            ClientRequest::Suggest { tag } => write!(f, "Suggest tag={tag}"),
-            ClientRequest::Report { tag } => write!(f, "Report tag={tag}"),
-            ClientRequest::Watch { tag, from, credit, payload } => {
-                write!(f, "Watch tag={tag} from={from} credit={credit} bytes={}", payload.as_ref().len())
-            }
-            ClientRequest::WatchCredit { tag, credit } => write!(f, "WatchCredit tag={tag} credit={credit}"),
-            ClientRequest::Unwatch { tag } => write!(f, "Unwatch tag={tag}"),
-            ClientRequest::Snapshot { tag, above } => write!(f, "Snapshot tag={tag} above={above}"),
-            ClientRequest::SnapshotBlock { tag, seal, number } => {
-                write!(f, "SnapshotBlock tag={tag} snapshot={} number={number}", seal.index)
-            }
-            ClientRequest::Inquire { request } => write!(f, "Inquire {request}"),
-            ClientRequest::Roster { tag } => write!(f, "Roster tag={tag}"),
-            ClientRequest::ChangeMembers { tag, change, force } => {
-                write!(f, "ChangeMembers tag={tag} epoch={} members={:?}", change.epoch, change.draft.members)?;
-                flag(f, "force", *force)
-            }
-            ClientRequest::Transfer { tag, to } => {
-                write!(f, "Transfer tag={tag}")?;
+            Admin::Status => f.write_str("Status"),
+            Admin::Report => f.write_str("Report"),
+            Admin::Roster => f.write_str("Roster"),
+            Admin::Transfer { to } => {
+                f.write_str("Transfer")?;
                 option(f, "to", *to)
             }
-            ClientRequest::ParticipantRead { tag, payload } => {
-                write!(f, "ParticipantRead tag={tag} bytes={}", payload.as_ref().len())
+            Admin::ChangeMembers { change, force } => {
+                let members: NodeSet = change.draft.members.iter().copied().filter(|id| id.0 < NodeId::LIMIT).collect();
+                write!(f, "ChangeMembers epoch={} members={members}", change.epoch)?;
+                flag(f, "force", *force)
             }
-            ClientRequest::StaleRead { tag, payload } => {
-                write!(f, "StaleRead tag={tag} bytes={}", payload.as_ref().len())
-            }
+            Admin::Snapshot { above } => write!(f, "Snapshot above={above}"),
+            Admin::SnapshotBlock { seal, number } => write!(f, "SnapshotBlock snapshot={} number={number}", seal.index),
         }
     }
 }

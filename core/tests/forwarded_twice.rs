@@ -7,7 +7,7 @@ use iosdb_core::{
     ids::{ConnectionId, DiskNonce, NodeId, Revision, Sequence},
     interface::{Input, Note, Output},
     journal,
-    message::{ClientRequest, ClientResponse, PeerMessage, Refusal},
+    message::{Body, ClientRequest, ClientResponse, PeerMessage, Refusal},
     options::{Options, Participant},
     ram_disk::RamDisk,
     service::{Access, Applied, Captured, Objection, Service, session::BATCH_REPLY_BYTES_MAX},
@@ -102,13 +102,10 @@ fn a_second_copy_of_a_refused_write_is_not_executed() {
                             let (sequence, acked, payload) = (Sequence(sequence), Sequence(0), Bytes::from(text));
                             inputs.push((
                                 n,
-                                client(ClientRequest::Write {
-                                    session,
-                                    sequence,
-                                    acked,
-                                    timeout: Span::FOREVER,
-                                    payload,
-                                }),
+                                client(ClientRequest::new(
+                                    0,
+                                    Body::Write { session, sequence, acked, timeout: Span::FOREVER, payload },
+                                )),
                             ));
                         }
                     }
@@ -122,7 +119,7 @@ fn a_second_copy_of_a_refused_write_is_not_executed() {
             }
         }
         if let Some(n) = follower.take_if(|n| nodes[*n].status().leader.is_some()) {
-            inputs.push((n, client(ClientRequest::Register { tag: 1 })));
+            inputs.push((n, client(ClientRequest::new(1, Body::Register))));
         }
     }
     assert_eq!((refused, is_delivered), (Some(Refusal::OVERLOADED), true));

@@ -23,7 +23,7 @@ use iosdb_core::{
     ids::{ConnectionId, DiskNonce, Epoch, NodeId, Revision, Sequence, SessionId},
     interface::Input,
     journal,
-    message::{ClientRequest, ClientResponse, PeerMessage, Role},
+    message::{Admin, Body, ClientRequest, ClientResponse, PeerMessage, ReadMode, Role},
     options::Seal,
     time::Span,
     wire::{Encoder, Framed, decode_frame},
@@ -127,7 +127,7 @@ impl Scene {
         let roles: Vec<bool> = scene.members.iter().map(leads).collect();
         let place = |role| NodeId(roles.iter().position(|leads| *leads == role).expect("one leads, two follow") as u8);
         (scene.leader, scene.follower) = (place(true), place(false));
-        scene.ask(ClientRequest::Register { tag: 1 });
+        scene.ask(ClientRequest::new(1, Body::Register));
         scene.run();
         let replies = scene.members[usize::from(scene.leader.0)].take_replies();
         let registered = replies.iter().find_map(|reply| match reply {
@@ -145,7 +145,7 @@ impl Scene {
     fn write(&mut self, sequence: u64, key: &[u8]) {
         let payload = request::encode(&[Operation::put(key, b"1")]).expect("a small request");
         let (session, sequence, acked) = (self.session, Sequence(sequence), Sequence(0));
-        self.ask(ClientRequest::Write { session, sequence, acked, timeout: Span::FOREVER, payload });
+        self.ask(ClientRequest::new(0, Body::Write { session, sequence, acked, timeout: Span::FOREVER, payload }));
     }
 
     /// Delivers messages until there are no more.
@@ -235,24 +235,30 @@ fn asking() -> Vec<u8> {
     let addresses = vec![Default::default(); disks.len()];
     let change = Change { disks, addresses, ..Change::of_settings(Epoch(1), draft) };
     let requests = [
-        ClientRequest::Hello { tag: 1 },
-        ClientRequest::Register { tag: 2 },
-        ClientRequest::Write { session, sequence, acked, timeout: Span::FOREVER, payload: payload.clone() },
-        ClientRequest::Read { tag: 3, payload: payload.clone() },
-        ClientRequest::ParticipantRead { tag: 8, payload: payload.clone() },
-        ClientRequest::StaleRead { tag: 9, payload },
-        ClientRequest::Watch { tag: 13, from: Revision(1), credit: 1000, payload: Watch::new(Keys::ALL).to_bytes() },
-        ClientRequest::WatchCredit { tag: 13, credit: 1000 },
-        ClientRequest::Unwatch { tag: 13 },
-        ClientRequest::KeepAlive { tag: 4, session },
-        ClientRequest::Close { tag: 5, session },
-        ClientRequest::Status { tag: 6 },
-        ClientRequest::Members { tag: 7 },
-        ClientRequest::Suggest { tag: 10 },
-        ClientRequest::Transfer { tag: 11, to: None },
-        ClientRequest::Report { tag: 12 },
-        ClientRequest::Roster { tag: 18 },
-        ClientRequest::ChangeMembers { tag: 19, change: Box::new(change), force: false },
+        ClientRequest::new(1, Body::Hello),
+        ClientRequest::new(2, Body::Register),
+        ClientRequest::new(
+            0,
+            Body::Write { session, sequence, acked, timeout: Span::FOREVER, payload: payload.clone() },
+        ),
+        ClientRequest::new(3, Body::Read { mode: ReadMode::Leader, payload: payload.clone() }),
+        ClientRequest::new(8, Body::Read { mode: ReadMode::Participant, payload: payload.clone() }),
+        ClientRequest::new(9, Body::Read { mode: ReadMode::Stale, payload }),
+        ClientRequest::new(
+            13,
+            Body::Watch { from: Revision(1), credit: 1000, payload: Watch::new(Keys::ALL).to_bytes() },
+        ),
+        ClientRequest::new(13, Body::WatchCredit { credit: 1000 }),
+        ClientRequest::new(13, Body::Unwatch),
+        ClientRequest::new(4, Body::KeepAlive { session }),
+        ClientRequest::new(5, Body::Close { session }),
+        ClientRequest::new(6, Admin::Status),
+        ClientRequest::new(7, Body::Members),
+        ClientRequest::new(10, Body::Suggest),
+        ClientRequest::new(11, Admin::Transfer { to: None }),
+        ClientRequest::new(12, Admin::Report),
+        ClientRequest::new(18, Admin::Roster),
+        ClientRequest::new(19, Admin::ChangeMembers { change: Box::new(change), force: false }),
     ];
     let mut asking = vec![0];
     for request in requests {

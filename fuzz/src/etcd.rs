@@ -6,7 +6,7 @@ use http::Response;
 use iosdb_core::{
     ids::{ClusterId, ConnectionId, Incarnation, Index, NodeId, Revision, SessionId, View},
     interface::Input,
-    message::{ClientRequest, ClientResponse, Role, Status},
+    message::{Body, ClientRequest, ClientResponse, ReadMode, Role, Status},
     service::{Access, Applied, Service},
     time::{Span, Time},
 };
@@ -55,14 +55,21 @@ pub fn etcd_connection(bytes: &[u8]) {
 fn respond(store: &mut Store, index: Index, request: ClientRequest) -> Option<ClientResponse> {
     let (key, mut reply) = (request.key(), Vec::new());
     let response = match request {
-        ClientRequest::Register { tag } => {
+        ClientRequest { tag, body: Body::Register, .. } => {
             Ok(ClientResponse::Registered { tag, session: SessionId { index, position: 0 }, ttl: Span::secs(60) })
         }
-        ClientRequest::Write { session, sequence, payload, .. } => store.check(Access::Write, &payload).map(|()| {
-            store.apply(&Applied { index, position: 0, log_time: Time(1) }, &payload, &mut reply);
-            ClientResponse::Written { session, sequence, revision: store.revision(), payload: reply.into() }
-        }),
-        ClientRequest::Read { tag, payload } | ClientRequest::StaleRead { tag, payload } => {
+        ClientRequest { body: Body::Write { session, sequence, payload, .. }, .. } => {
+            store.check(Access::Write, &payload).map(|()| {
+                store.apply(
+                    &Applied { index, position: 0, log_time: Time(1), caller: Default::default() },
+                    &payload,
+                    &mut reply,
+                );
+                ClientResponse::Written { session, sequence, revision: store.revision(), payload: reply.into() }
+            })
+        }
+        ClientRequest { tag, body: Body::Read { mode: ReadMode::Leader, payload }, .. }
+        | ClientRequest { tag, body: Body::Read { mode: ReadMode::Stale, payload }, .. } => {
             store.check(Access::Read, &payload).map(|()| {
                 store.query(&payload, &mut reply);
                 ClientResponse::Read { tag, revision: store.revision(), payload: reply.into() }

@@ -5,8 +5,8 @@ use iosdb_core::{
     batch::{Batch, BatchBuilder, Command, Stamp},
     ids::{ClusterId, Digest, DiskNonce, Incarnation, Index, NodeId, Revision, Sequence, SessionId, View},
     message::{
-        ClientRequest, ClientResponse, ClusterFacts, Hello, PeerMessage, Promise, PromiseEntry, Refusal, RequestKey,
-        Role, Status, Unknown,
+        Body, ClientRequest, ClientResponse, ClusterFacts, Hello, PeerMessage, Promise, PromiseEntry, ReadMode,
+        Refusal, RequestKey, Role, Status, Unknown,
     },
     time::{Span, Time},
     wire::{
@@ -168,14 +168,17 @@ pub fn peer_samples() -> Vec<(&'static str, Vec<u8>)> {
 /// Frames from clients and frames for clients.
 pub fn client_samples() -> Vec<(&'static str, Vec<u8>)> {
     let (tag, payload) = (3, Bytes::from_static(b"get A"));
-    let write = ClientRequest::Write {
-        session: SESSION,
-        sequence: Sequence(1),
-        acked: Sequence(0),
-        timeout: Span::FOREVER,
-        payload: payload.clone(),
-    };
-    let read = ClientRequest::Read { tag, payload: payload.clone() };
+    let write = ClientRequest::new(
+        0,
+        Body::Write {
+            session: SESSION,
+            sequence: Sequence(1),
+            acked: Sequence(0),
+            timeout: Span::FOREVER,
+            payload: payload.clone(),
+        },
+    );
+    let read = ClientRequest::new(tag, Body::Read { mode: ReadMode::Leader, payload: payload.clone() });
     let refusal = Refusal::Invalid("no such verb".to_string());
     let status = Status {
         node: NodeId(0),
@@ -201,14 +204,14 @@ pub fn client_samples() -> Vec<(&'static str, Vec<u8>)> {
     let members = [(NodeId(0), "127.0.0.1:8080".to_owned()), (NodeId(1), "n1:80".to_owned())].into();
     let cluster = Some(ClusterFacts { id: ClusterId(5), members: 3, quorum: 2 });
     vec![
-        ("hello_register", encode(&[ClientRequest::Hello { tag }, ClientRequest::Register { tag }])),
+        ("hello_register", encode(&[ClientRequest::new(tag, Body::Hello), ClientRequest::new(tag, Body::Register)])),
         ("write", encode(std::slice::from_ref(&write))),
         ("write_read", encode(&[write, read])),
         ("registered", encode(&[registered])),
         ("written", encode(&[written])),
         ("refused", encode(&[ClientResponse::Refused { request: RequestKey::Tag(tag), refusal }])),
         ("status", encode(&[ClientResponse::Status { tag, status: Box::new(status) }])),
-        ("hello_members", encode(&[ClientRequest::Hello { tag }, ClientRequest::Members { tag }])),
+        ("hello_members", encode(&[ClientRequest::new(tag, Body::Hello), ClientRequest::new(tag, Body::Members)])),
         ("members", encode(&[ClientResponse::Members { tag, node: NodeId(0), cluster, members }])),
     ]
 }

@@ -11,7 +11,7 @@ use iosdb_core::{
     ids::{ConnectionId, DiskNonce, Index, NodeId, Sequence, SessionId, View},
     interface::{DiskResult, FileId, Input, Output},
     journal::{self, Journal, JournalError, Record, Recovered},
-    message::{ClientRequest, Role},
+    message::{Body, ClientRequest, Role},
     options::Seal,
     time::{Span, Time},
 };
@@ -272,15 +272,12 @@ fn snapshotted(fresh: Directory) -> Directory {
     let put = |sequence: u64| {
         let (key, value) = (sequence.to_le_bytes(), [b'v'; 40]);
         let payload = request::encode(&[Operation::put(&key, &value)]).expect("a small request");
-        ClientRequest::Write {
-            session,
-            sequence: Sequence(sequence),
-            acked: Sequence(0),
-            timeout: Span::FOREVER,
-            payload,
-        }
+        ClientRequest::new(
+            0,
+            Body::Write { session, sequence: Sequence(sequence), acked: Sequence(0), timeout: Span::FOREVER, payload },
+        )
     };
-    let requests = [ClientRequest::Register { tag: 1 }].into_iter().chain((1..=20).map(put));
+    let requests = [ClientRequest::new(1, Body::Register)].into_iter().chain((1..=20).map(put));
     for request in requests {
         member.feed(Input::Client { connection: ConnectionId(1), request });
         member.settle();

@@ -54,7 +54,11 @@ fn check_line(line: &str) {
 fn apply(store: &mut Store, request: &[u8]) -> (bool, Vec<u8>) {
     let mut reply = Vec::new();
     let before = store.fingerprint();
-    store.apply(&Applied { index: Index(9), position: 0, log_time: Time(1) }, request, &mut reply);
+    store.apply(
+        &Applied { index: Index(9), position: 0, log_time: Time(1), caller: Default::default() },
+        request,
+        &mut reply,
+    );
     (store.fingerprint() != before, reply)
 }
 
@@ -62,7 +66,11 @@ fn store() -> Store {
     let mut store = Store::default();
     for (key, value) in [("A", "1"), ("B", ""), ("key", "value")] {
         let request = encode(&[Operation::put(key.as_bytes(), value.as_bytes())]);
-        store.apply(&Applied { index: Index(1), position: 0, log_time: Time(0) }, &request, &mut Vec::new());
+        store.apply(
+            &Applied { index: Index(1), position: 0, log_time: Time(0), caller: Default::default() },
+            &request,
+            &mut Vec::new(),
+        );
     }
     store
 }

@@ -13,7 +13,7 @@ use clusters::{NodeCluster, ReplicaCluster};
 use iosdb_core::{
     batch::{Batch, BatchBuilder, Command, Stamp},
     ids::{Index, NodeId, Sequence, SessionId, View},
-    message::{ClientRequest, PeerMessage},
+    message::{Body, ClientRequest, PeerMessage},
     time::{Span, Time},
     wire::{Encoder, FrameReader, Framed, HEAD_LEN, MAGIC, SmallPayloads, VERSION, checksum},
 };
@@ -114,13 +114,16 @@ fn a_link_in_good_order_allocates_by_the_chunk() {
         PeerMessage::Heartbeat { view: View { round: 1, node: NodeId(0) }, round: 1, commit_index: Index(1) };
     let session = SessionId { index: Index(1), position: 0 };
     let payload = Bytes::from(vec![0; 64]);
-    let write = ClientRequest::Write {
-        session,
-        sequence: Sequence(1),
-        acked: Sequence(0),
-        timeout: Span::FOREVER,
-        payload: payload.clone(),
-    };
+    let write = ClientRequest::new(
+        0,
+        Body::Write {
+            session,
+            sequence: Sequence(1),
+            acked: Sequence(0),
+            timeout: Span::FOREVER,
+            payload: payload.clone(),
+        },
+    );
     check_link(&heartbeat, 1000, 10);
     check_link(&write, 1000, 30);
 

@@ -1,4 +1,4 @@
-//! The slow-request log line: how long requests took, and which phase took longest.
+//! The slow-request log line: how long requests took, which phase took longest, and who sent the first one.
 //!
 //! | phase | what the time went into |
 //! | --- | --- |
@@ -11,6 +11,7 @@
 //! many were suppressed: a slow disk makes all requests slow, and the log is usually on that disk.
 
 use iosdb_core::{
+    caller::Caller,
     ids::Index,
     interface::Note,
     time::{Span, Time},
@@ -44,7 +45,7 @@ impl Phases {
         phases.into_iter().max_by_key(|(took, _)| *took).expect("there are four").1
     }
 
-    fn log(&self, requests: u32, index: Index, suppressed: u64) {
+    fn log(&self, requests: u32, caller: &Caller, index: Index, suppressed: u64) {
         tracing::warn!(
             phase = self.longest_phase(),
             took_us = us(self.total()),
@@ -53,6 +54,7 @@ impl Phases {
             consensus_us = us(self.consensus),
             apply_us = us(self.apply),
             requests,
+            %caller,
             %index,
             suppressed,
             "slow requests"
@@ -71,10 +73,10 @@ impl SlowLog {
 
     /// Logs slow requests that the node reported. It computed from `begun` until `now`, which is their `apply` phase.
     pub(crate) fn log_requests(&mut self, begun: Time, now: Time, note: &Note) {
-        if let Note::Slow { index, requests, queue, sync, consensus } = *note {
+        if let Note::Slow { index, requests, ref caller, queue, sync, consensus } = *note {
             let phases = Phases { queue, sync, consensus, apply: now.since(begun) };
             if let Some(suppressed) = self.limiter.record(now) {
-                phases.log(requests, index, suppressed);
+                phases.log(requests, caller, index, suppressed);
             }
         }
     }

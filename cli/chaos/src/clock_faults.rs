@@ -12,7 +12,7 @@ use crate::{
 use iosdb_client::ask;
 use iosdb_core::{
     ids::NodeId,
-    message::{ClientRequest, Role},
+    message::{Admin, ClientRequest, Role},
     time::{Span, Time},
 };
 use rand::Rng;
@@ -103,7 +103,7 @@ fn make_leader(cluster: &mut TestCluster, id: u8) -> Result<bool, RunError> {
     cluster.wait_until(HANDED_OVER_WITHIN.times(2), |cluster| match cluster.members.leader() {
         Some(leader) if leader == id => true,
         Some(leader) => {
-            let request = ClientRequest::Transfer { tag: 0, to: Some(NodeId(id)) };
+            let request = ClientRequest::new(0, Admin::Transfer { to: Some(NodeId(id)) });
             // The answer does not matter: the loop asks for the leader again.
             let _ = ask(cluster.members.get(leader).client, &request, HANDED_OVER_WITHIN);
             false

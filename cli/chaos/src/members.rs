@@ -11,7 +11,7 @@ use iosdb::{
 use iosdb_client::{ask, ask_status};
 use iosdb_core::{
     ids::{DiskNonce, NodeId},
-    message::{ClientRequest, ClientResponse, Role, Status},
+    message::{Admin, ClientRequest, ClientResponse, Role, Status},
     time::Span,
 };
 use iosdb_server::server;
@@ -187,7 +187,7 @@ impl Member {
 
     /// The disk that votes for member `id`, as far as this member knows; `None` if it does not answer.
     pub fn disk_of(&self, id: u8) -> Option<DiskNonce> {
-        match ask(self.client, &ClientRequest::Roster { tag: 0 }, ASK_WITHIN).ok()? {
+        match ask(self.client, &ClientRequest::new(0, Admin::Roster), ASK_WITHIN).ok()? {
             ClientResponse::Roster { roster, .. } => roster.voters.get(&NodeId(id)).map(|disk| disk.nonce),
             _ => None,
         }

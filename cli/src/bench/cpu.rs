@@ -7,7 +7,7 @@
 use iosdb_client::{ask, find_cluster};
 use iosdb_core::{
     ids::ClusterId,
-    message::{ClientRequest, ClientResponse},
+    message::{Body, ClientRequest, ClientResponse},
     time::Span,
 };
 use iosdb_net::{
@@ -109,7 +109,7 @@ fn look_up(endpoint: &str) -> Option<SocketAddr> {
 
 /// Asks the member at `address` for the client addresses of all members. `None` if it belongs to another cluster.
 fn members(cluster: ClusterId, address: SocketAddr) -> Option<BTreeSet<SocketAddr>> {
-    match ask(address, &ClientRequest::Members { tag: 0 }, ASK_WITHIN).ok()? {
+    match ask(address, &ClientRequest::new(0, Body::Members), ASK_WITHIN).ok()? {
         ClientResponse::Members { cluster: Some(its), members, .. } if its.id == cluster && !members.is_empty() => {
             members.values().map(|text| look_up(text)).collect()
         }

@@ -19,7 +19,11 @@ fn reply(request: &[u8]) -> Answer {
     let mut reply = Vec::new();
     for request in puts.iter().map(|put| encode(&[*put]).unwrap()).chain([Bytes::copy_from_slice(request)]) {
         reply.clear();
-        store.apply(&Applied { index: Index(1), position: 0, log_time: Time::ZERO }, &request, &mut reply);
+        store.apply(
+            &Applied { index: Index(1), position: 0, log_time: Time::ZERO, caller: Default::default() },
+            &request,
+            &mut reply,
+        );
     }
     Answer { revision: store.revision(), reply: Bytes::from(reply) }
 }
@@ -314,7 +318,7 @@ fn a_deletion_whose_results_were_lost_goes_on_and_counts_all_keys() {
     let mut store = Store::default();
     let mut execute = |operation: Operation<'_>| {
         let (mut reply, mut brief) = (Vec::new(), Vec::new());
-        let at = Applied { index: Index(1), position: 0, log_time: Time::ZERO };
+        let at = Applied { index: Index(1), position: 0, log_time: Time::ZERO, caller: Default::default() };
         store.apply(&at, &encode(&[operation]).unwrap(), &mut reply);
         store.abridge(&reply, &mut brief);
         (reply, brief)

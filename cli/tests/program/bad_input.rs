@@ -3,7 +3,7 @@
 use crate::fixture::{Cluster, IOS, clean, eventually, own_address};
 use iosdb_core::{
     ids::{ClusterId, NodeId},
-    message::{ClientRequest, ClientResponse, ClusterFacts, PeerMessage},
+    message::{Admin, Body, ClientRequest, ClientResponse, ClusterFacts, PeerMessage},
     wire::{Encoder, FrameReader, Framed, SmallPayloads},
 };
 use std::{
@@ -247,7 +247,7 @@ fn answer_members_only(listener: &TcpListener, members: &[&str]) -> usize {
         while let Ok(read @ 1..) = socket.read(&mut scratch) {
             let mut bytes = &scratch[..read];
             while let Some(request) = reader.read(&mut bytes, &mut SmallPayloads::default()).unwrap() {
-                let ClientRequest::Members { tag } = request else {
+                let ClientRequest { tag, body: Body::Members, .. } = request else {
                     others += 1;
                     continue;
                 };
@@ -287,14 +287,16 @@ fn noise_on_both_ports_ends_in_closed_connections_only() {
             closed(address, &noise);
             closed(address, &noise[1..]);
             closed(address, &huge(&PeerMessage::PreVote { view: iosdb_core::ids::View::ZERO }));
-            closed(address, &huge(&ClientRequest::Status { tag: 1 }));
+            closed(address, &huge(&ClientRequest::new(1, Admin::Status)));
             closed(address, b"GET / HTTP/1.1\r\nHost: ios\r\n\r\n");
             closed(address, &[0xb5; 64]);
         }
     }
     // An incomplete frame must not block other clients.
     let mut silent = TcpStream::connect(cluster.client_address(0)).unwrap();
-    silent.write_all(&Encoder::default().encode(&ClientRequest::Status { tag: 1 }).unwrap().concat()[..10]).unwrap();
+    silent
+        .write_all(&Encoder::default().encode(&ClientRequest::new(1, Admin::Status)).unwrap().concat()[..10])
+        .unwrap();
     assert_eq!(cluster.ios(&["get", "still"]), "here\n");
     assert_eq!(cluster.ios(&["put", "still", "there"]), "OK\n");
     eventually("all are well", || {

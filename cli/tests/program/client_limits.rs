@@ -1,7 +1,10 @@
 //! Too many or misbehaving clients: a member refuses them with a reason and serves all others.
 
 use crate::fixture::{Cluster, clean, eventually};
-use iosdb_core::{message::ClientRequest, wire::Encoder};
+use iosdb_core::{
+    message::{Body, ClientRequest},
+    wire::Encoder,
+};
 use std::{
     fs::File,
     io::{Read, Write},
@@ -27,7 +30,7 @@ fn with_a_low_limit_of_open_files_clients_are_refused_with_a_reason() {
     let mut member = limited.spawn().unwrap();
     eventually("it takes requests", || cluster.log(0).contains("taking requests"));
 
-    let hello = Encoder::default().encode(&ClientRequest::Hello { tag: 1 }).unwrap().concat();
+    let hello = Encoder::default().encode(&ClientRequest::new(1, Body::Hello)).unwrap().concat();
     let crowd: Vec<TcpStream> = (0..24)
         .map(|_| {
             let mut socket = TcpStream::connect(address).unwrap();

@@ -3,7 +3,7 @@
 use crate::fixture::{Cluster, eventually};
 use iosdb_client::ask;
 use iosdb_core::{
-    message::{ClientRequest, ClientResponse},
+    message::{Body, ClientRequest, ClientResponse},
     time::Span,
 };
 use std::fs;
@@ -42,7 +42,7 @@ fn a_longer_session_ttl_and_a_shorter_history_take_effect_at_all_members() {
     (0..3).for_each(|id| cluster.kill(id));
     (0..3).for_each(|id| cluster.start_member(id));
     let registered =
-        || ask(cluster.client_address(cluster.leader()), &ClientRequest::Register { tag: 0 }, Span::secs(5));
+        || ask(cluster.client_address(cluster.leader()), &ClientRequest::new(0, Body::Register), Span::secs(5));
     eventually(
         "a session has the new lifetime",
         || matches!(registered(), Ok(ClientResponse::Registered { ttl, .. }) if ttl == Span::secs(3600)),

@@ -8,7 +8,7 @@ use iosdb_core::{
     ids::{ConnectionId, DiskNonce, Index, NodeId, Sequence, SessionId},
     interface::{Input, Output},
     journal::{self, Journal},
-    message::{ClientRequest, ClientResponse, PeerMessage, RequestKey, Role},
+    message::{Body, ClientRequest, ClientResponse, PeerMessage, RequestKey, Role},
     options::{Options, Persistence},
     ram_disk::RamDisk,
     replica::{
@@ -64,8 +64,7 @@ impl Member {
         while self.applied < self.replica.log().commit_index() {
             self.applied = self.applied.next();
             let index = self.applied;
-            let digest = self.replica.log().committed(index).expect("below the commit index").digest();
-            self.turn(now, |replica, turn| drop(replica.take_waiters(turn, index, digest)));
+            self.turn(now, |replica, turn| drop(replica.take_waiters(turn, index)));
         }
         if self.replica.wants_opening() {
             self.turn(now, |replica, turn| replica.open_window(turn, Time::ZERO));
@@ -162,7 +161,13 @@ impl ReplicaCluster {
                     let (sequence, acked) = (Sequence(sequence), Sequence(0));
                     let command = Command::Request { session, sequence, acked, payload: payload.clone() };
                     let waiter = Waiter::Client { connection: CONNECTION, request, at: now };
-                    let request = Request { waiter, command, deadline: Time::NEVER, is_urgent: false };
+                    let request = Request {
+                        waiter,
+                        caller: Default::default(),
+                        command,
+                        deadline: Time::NEVER,
+                        is_urgent: false,
+                    };
                     member.turn(now, |replica, turn| replica.submit(turn, request));
                 }
                 member.turn(now, |replica, turn| replica.end_turn(turn, None, &|_, _| false));
@@ -221,7 +226,7 @@ impl NodeCluster {
         cluster.leader = cluster.nodes.iter().position(leads).expect("just seen");
         cluster.feed(
             cluster.leader,
-            Input::Client { connection: CONNECTION, request: ClientRequest::Register { tag: 1 } },
+            Input::Client { connection: CONNECTION, request: ClientRequest::new(1, Body::Register) },
         );
         cluster.feed(cluster.leader, Input::Wake);
         cluster.exchange();
@@ -283,13 +288,10 @@ impl NodeCluster {
                     let key = (sequence % 10_000).to_le_bytes();
                     let put = iosdb_store::Operation::put(&key, &value);
                     let payload = iosdb_store::request::encode(&[put]).expect("within the limits");
-                    let request = ClientRequest::Write {
-                        session,
-                        sequence: Sequence(sequence),
-                        acked,
-                        timeout: Span::FOREVER,
-                        payload,
-                    };
+                    let request = ClientRequest::new(
+                        0,
+                        Body::Write { session, sequence: Sequence(sequence), acked, timeout: Span::FOREVER, payload },
+                    );
                     self.feed(self.leader, Input::Client { connection: CONNECTION, request });
                 }
                 self.feed(self.leader, Input::Wake);

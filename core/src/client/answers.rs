@@ -8,8 +8,9 @@ use super::{
     session::Session,
 };
 use crate::{
+    caller::Caller,
     ids::{NodeId, SessionId},
-    message::{ANNOUNCEMENT, ClientRequest, ClientResponse, ClusterFacts, Refusal, RequestKey, is_address},
+    message::{ANNOUNCEMENT, Body, ClientRequest, ClientResponse, ClusterFacts, Refusal, RequestKey, is_address},
     quorum::MEMBERS_MAX,
     time::{Span, Time},
 };
@@ -38,7 +39,9 @@ impl Client {
             State::Connecting { .. } => {
                 let connection = self.draw_tag();
                 self.links.greet(endpoint, connection, turn.now);
-                turn.out.push(ClientOutput::Send { endpoint, request: ClientRequest::Members { tag: connection.0 } });
+                let caller = Caller::ANONYMOUS.with_program(&self.options.program);
+                let request = ClientRequest::new(connection.0, Body::Members).by(caller);
+                turn.out.push(ClientOutput::Send { endpoint, request });
             }
             State::Down => {
                 turn.ignore(IgnoredAnswer::NotConnected);
@@ -370,7 +373,7 @@ impl Client {
             return;
         }
         if let Some(connection) = self.links.begin_members_request(endpoint, leader, turn.now) {
-            turn.out.push(ClientOutput::Send { endpoint, request: ClientRequest::Members { tag: connection.0 } });
+            turn.out.push(ClientOutput::Send { endpoint, request: ClientRequest::new(connection.0, Body::Members) });
         }
         let redirected = leader.is_some_and(|leader| self.links.redirect(leader));
         if !redirected {

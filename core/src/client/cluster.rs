@@ -1,7 +1,7 @@
 //! Identifies the client's cluster, once, from the answers of the members at the given endpoints.
 //!
 //! An address proves nothing: after a member has died, or because of a typing error, another cluster may listen there.
-//! So the first request on a new connection is [`ClientRequest::Members`](crate::message::ClientRequest::Members), and
+//! So the first request on a new connection is [`Body::Members`](crate::message::Body::Members), and
 //! no other is sent until the answer names the client's cluster. The first cluster that is confirmed stays the client's
 //! for its whole life.
 //!

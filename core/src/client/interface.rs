@@ -1,6 +1,7 @@
 //! The interface between a client and its driver, and the client's options.
 
 use crate::{
+    caller::Caller,
     ids::{ClusterId, NodeId, Revision, SessionId},
     message::{ClientRequest, ClientResponse, ReadMode, Refusal},
     options::BadOption,
@@ -62,6 +63,9 @@ pub enum ClientInput {
         /// Identifies the operation in the answer.
         operation: OperationId,
         ask: Ask,
+        /// For a client inside a member's process, which works for others: who has asked for the operation. A remote
+        /// client leaves it anonymous, because its member sets the caller.
+        caller: Caller,
         /// The request, as the service encodes it.
         payload: Bytes,
         deadline: Time,
@@ -300,6 +304,8 @@ pub struct ClientOptions {
     /// After this many failed attempts of one operation, and after each further such number, an election is suggested
     /// to the next node. Zero turns the suggestions off.
     pub suggest_election_after: u32,
+    /// The name of the program, which members show to operators. At most [`Caller::PROGRAM_MAX`] bytes of it are sent.
+    pub program: String,
 }
 
 impl Default for ClientOptions {
@@ -314,6 +320,7 @@ impl Default for ClientOptions {
             watch_credit: 1 << 20,
             keep_alive_percent: 33,
             suggest_election_after: 4,
+            program: String::new(),
         }
     }
 }

@@ -87,6 +87,7 @@ pub use interface::{
 };
 
 use crate::{
+    caller::Caller,
     ids::ClusterId,
     message::Refusal,
     time::{Span, Time},
@@ -194,8 +195,8 @@ impl Client {
     pub fn step(&mut self, now: Time, input: ClientInput, out: &mut Vec<ClientOutput>) {
         let turn = &mut Turn { now, out };
         match input {
-            ClientInput::Submit { operation, ask, payload, deadline, is_urgent } => {
-                self.submit(turn, operation, ask, payload, deadline, is_urgent && ask == Ask::Write);
+            ClientInput::Submit { operation, ask, caller, payload, deadline, is_urgent } => {
+                self.submit(turn, operation, ask, (caller, payload), deadline, is_urgent && ask == Ask::Write);
             }
             ClientInput::Connected { endpoint } => self.connected(turn, endpoint),
             ClientInput::Disconnected { endpoint } => self.disconnected(turn, endpoint),
@@ -251,7 +252,7 @@ impl Client {
         turn: &mut Turn,
         operation: OperationId,
         ask: Ask,
-        payload: Bytes,
+        (caller, payload): (Caller, Bytes),
         deadline: Time,
         is_urgent: bool,
     ) {
@@ -263,10 +264,10 @@ impl Client {
         let tag = self.draw_tag();
         match ask {
             Ask::Read(mode) => {
-                self.operations.insert(tag, Kind::Read { operation, payload, mode }, Phase::Ready, deadline);
+                self.operations.insert(tag, Kind::Read { operation, caller, payload, mode }, Phase::Ready, deadline);
             }
             Ask::Write => {
-                let kind = Kind::Write { operation, payload, sequence: None, lost: false, is_urgent };
+                let kind = Kind::Write { operation, caller, payload, sequence: None, lost: false, is_urgent };
                 self.operations.insert(tag, kind, Phase::Queued, deadline);
             }
         }

@@ -2,6 +2,7 @@
 
 use super::{EndpointId, OperationId, sorted::Sorted};
 use crate::{
+    caller::Caller,
     ids::Sequence,
     message::{ReadMode, Refusal},
     time::{Span, Time},
@@ -35,12 +36,14 @@ pub(super) struct Operation {
 pub(super) enum Kind {
     Read {
         operation: OperationId,
+        caller: Caller,
         payload: Bytes,
         /// The kind of read for the next attempt.
         mode: ReadMode,
     },
     Write {
         operation: OperationId,
+        caller: Caller,
         payload: Bytes,
         /// Proposed with the first attempt. It belongs to the current session.
         sequence: Option<Sequence>,

@@ -8,7 +8,7 @@ use super::{
     session::Session,
 };
 use crate::{
-    message::{ClientRequest, ReadMode, RequestKey},
+    message::{Body, ClientRequest, RequestKey},
     time::Time,
 };
 
@@ -145,7 +145,7 @@ impl Client {
         if often && !lately {
             self.suggested = Some((turn.now, to.connection));
             turn.note(ClientNote::Suggested { endpoint: to.endpoint });
-            let request = ClientRequest::Suggest { tag: to.connection.0 };
+            let request = ClientRequest::new(to.connection.0, Body::Suggest);
             turn.out.push(ClientOutput::Send { endpoint: to.endpoint, request });
         }
     }
@@ -172,7 +172,10 @@ impl Client {
             (Kind::Write { sequence: Some(sequence), .. }, Some(session)) => RequestKey::Write(session.id(), *sequence),
             _ => RequestKey::Tag(tag.0),
         };
-        turn.out.push(ClientOutput::Send { endpoint: open.endpoint, request: ClientRequest::Inquire { request } });
+        turn.out.push(ClientOutput::Send {
+            endpoint: open.endpoint,
+            request: ClientRequest::new(0, Body::Inquire { request }),
+        });
         self.links.ask(open.endpoint, turn.now);
         self.operations.set_phase(tag, Phase::Open(Try { inquiry: Inquiry::Sent, ..open }));
     }
@@ -192,21 +195,19 @@ fn request(now: Time, tag: Tag, operation: &Operation, session: Option<&Session>
     let tag = tag.0;
     let open = || session.expect("writes and these session requests are sent in an open session");
     match &operation.kind {
-        Kind::Read { payload, mode, .. } => {
-            let payload = payload.clone();
-            match mode {
-                ReadMode::Leader => ClientRequest::Read { tag, payload },
-                ReadMode::Participant => ClientRequest::ParticipantRead { tag, payload },
-                ReadMode::Stale => ClientRequest::StaleRead { tag, payload },
-            }
+        Kind::Read { caller, payload, mode, .. } => {
+            ClientRequest { tag, caller: caller.clone(), body: Body::Read { mode: *mode, payload: payload.clone() } }
         }
-        Kind::Write { payload, sequence, .. } => {
+        Kind::Write { caller, payload, sequence, .. } => {
             let sequence = sequence.expect("a write is sent under a sequence");
             let (session, acked, payload) = (open().id(), open().acked(), payload.clone());
-            ClientRequest::Write { session, sequence, acked, timeout: operation.deadline().since(now), payload }
+            let body = Body::Write { session, sequence, acked, timeout: operation.deadline().since(now), payload };
+            ClientRequest { tag: 0, caller: caller.clone(), body }
         }
-        Kind::SessionRequest(SessionRequest::Register) => ClientRequest::Register { tag },
-        Kind::SessionRequest(SessionRequest::KeepAlive) => ClientRequest::KeepAlive { tag, session: open().id() },
-        Kind::SessionRequest(SessionRequest::Close) => ClientRequest::Close { tag, session: open().id() },
+        Kind::SessionRequest(SessionRequest::Register) => ClientRequest::new(tag, Body::Register),
+        Kind::SessionRequest(SessionRequest::KeepAlive) => {
+            ClientRequest::new(tag, Body::KeepAlive { session: open().id() })
+        }
+        Kind::SessionRequest(SessionRequest::Close) => ClientRequest::new(tag, Body::Close { session: open().id() }),
     }
 }

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     ids::Revision,
-    message::{ClientRequest, Refusal},
+    message::{Body, ClientRequest, Refusal},
     time::Time,
 };
 use alloc::{
@@ -170,7 +170,10 @@ impl Client {
         {
             let credit = core::mem::take(&mut watch.consumed) as u32;
             let endpoint = self.watches.opened[&tag].endpoint;
-            turn.out.push(ClientOutput::Send { endpoint, request: ClientRequest::WatchCredit { tag: tag.0, credit } });
+            turn.out.push(ClientOutput::Send {
+                endpoint,
+                request: ClientRequest::new(tag.0, Body::WatchCredit { credit }),
+            });
             self.links.ask(endpoint, turn.now);
         }
     }
@@ -190,7 +193,7 @@ impl Client {
                 watch.consumed = 0;
                 let credit = (self.options.watch_credit as usize).saturating_sub(watch.unread) as u32;
                 let request =
-                    ClientRequest::Watch { tag: tag.0, from: watch.next, credit, payload: watch.payload.clone() };
+                    ClientRequest::new(tag.0, Body::Watch { from: watch.next, credit, payload: watch.payload.clone() });
                 turn.out.push(ClientOutput::Send { endpoint, request });
                 self.links.ask(endpoint, turn.now);
             }
@@ -215,7 +218,7 @@ impl Client {
             }
         }
         for (endpoint, tag) in asked {
-            let request = ClientRequest::WatchCredit { tag: tag.0, credit: 0 };
+            let request = ClientRequest::new(tag.0, Body::WatchCredit { credit: 0 });
             turn.out.push(ClientOutput::Send { endpoint, request });
             self.links.ask(endpoint, turn.now);
         }
@@ -265,7 +268,8 @@ impl Client {
         }
         watch.parts.extend_from_slice(part);
         let (endpoint, credit) = (self.watches.opened[&tag].endpoint, part.len() as u32);
-        turn.out.push(ClientOutput::Send { endpoint, request: ClientRequest::WatchCredit { tag: tag.0, credit } });
+        turn.out
+            .push(ClientOutput::Send { endpoint, request: ClientRequest::new(tag.0, Body::WatchCredit { credit }) });
         self.links.ask(endpoint, turn.now);
     }
 
@@ -274,7 +278,7 @@ impl Client {
         let opened = self.watches.opened.get_mut(&tag).expect("the watch is open");
         opened.watch = None;
         let endpoint = opened.endpoint;
-        turn.out.push(ClientOutput::Send { endpoint, request: ClientRequest::Unwatch { tag: tag.0 } });
+        turn.out.push(ClientOutput::Send { endpoint, request: ClientRequest::new(tag.0, Body::Unwatch) });
         self.links.ask(endpoint, turn.now);
     }
 

@@ -2,10 +2,12 @@
 
 use super::FileId;
 use crate::{
+    caller::Caller,
     ids::{ClusterId, Digest, Epoch, Incarnation, Index, NodeId, Sequence, SessionId, View},
-    message::LinkRefusal,
+    message::{Admin, LinkRefusal},
     time::{Span, Time},
 };
+use alloc::boxed::Box;
 use serde::{Deserialize, Serialize};
 
 /// A trace event, for logs, metrics and the simulator's checks. No behaviour depends on it.
@@ -217,6 +219,8 @@ pub enum Note {
         index: Index,
         /// Number of requests.
         requests: u32,
+        /// The caller of the first one.
+        caller: Caller,
         /// Time until the batch was proposed, or the heartbeat round for the reads started.
         queue: Span,
         /// Time from then until the batch was durable on this disk. Zero for reads.
@@ -226,6 +230,8 @@ pub enum Note {
     },
     /// A command was refused for overload: the queue was too long for it, or its time ran out there.
     Shed,
+    /// An operator asks to transfer the leadership, to change the configuration, or to copy the state.
+    Admin { caller: Caller, request: Box<Admin> },
 }
 
 /// The reason why an input was ignored. Metrics count each.

@@ -2,6 +2,7 @@
 
 use super::{AlarmKind, Report, Status};
 use crate::{
+    caller::Caller,
     configuration::{Change, Configuration, ConfigurationDraft},
     ids::{ClusterId, DiskNonce, Epoch, Index, NodeId, Revision, Sequence, SessionId},
     journal::SnapshotSeal,
@@ -38,16 +39,33 @@ impl fmt::Display for ReadMode {
 
 /// A request from a client to a node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum ClientRequest<P = Bytes> {
+pub struct ClientRequest {
+    /// The client's number for the request, repeated in the response. A write is identified by its session and sequence
+    /// number instead, and an inquiry by the request that it is about.
+    pub tag: u64,
+    /// A frame carries only the name of the program. The driver adds the rest: see [`ClientRequest::set_caller`].
+    pub caller: Caller,
+    pub body: Body,
+}
+
+/// What a client asks for. Payloads are encoded by the service.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Body<P = Bytes> {
     /// Asks for the node's id and its leader.
-    Hello {
-        /// Repeated in the response.
-        tag: u64,
-    },
+    Hello,
+    /// Asks for the node's id, its cluster, and the members' client addresses. A client sends this first on every
+    /// connection, with the name of its program, and no other request before the answer. With any tag but
+    /// [`ANNOUNCEMENT`], the connection also gets announcements from then on.
+    Members,
     /// Opens a session.
-    Register {
-        /// Repeated in the response.
-        tag: u64,
+    Register,
+    /// Keeps a session from expiring.
+    KeepAlive {
+        session: SessionId,
+    },
+    /// Ends a session.
+    Close {
+        session: SessionId,
     },
     /// A write. It is executed at most once.
     Write {
@@ -58,141 +76,108 @@ pub enum ClientRequest<P = Bytes> {
         acked: Sequence,
         /// For how long the client still waits. A node refuses a write that it cannot execute in that time.
         timeout: Span,
-        /// The request, as the service encodes it.
         payload: P,
     },
-    /// Keeps a session from expiring.
-    KeepAlive {
-        /// Repeated in the response.
-        tag: u64,
-        session: SessionId,
-    },
-    /// Ends a session.
-    Close {
-        /// Repeated in the response.
-        tag: u64,
-        session: SessionId,
-    },
-    /// A linearizable read, confirmed by the leader: [`ReadMode::Leader`].
     Read {
-        /// Repeated in the response.
-        tag: u64,
-        /// The query, as the service encodes it.
+        mode: ReadMode,
         payload: P,
     },
-    /// Asks for the node's status.
-    Status {
-        /// Repeated in the response.
-        tag: u64,
-    },
-    /// Asks for the node's id, its cluster, and the members' client addresses. A client sends this first on every
-    /// connection, and no other request before the answer. With any tag but [`ANNOUNCEMENT`], the connection also gets
-    /// announcements from then on.
-    Members {
-        /// Repeated in the response.
-        tag: u64,
-    },
-    /// A linearizable read, confirmed by a phase 1 quorum: [`ReadMode::Participant`].
-    ParticipantRead {
-        /// Repeated in the response.
-        tag: u64,
-        /// The query, as the service encodes it.
-        payload: P,
-    },
-    /// A read of the node's current state, which may be old: [`ReadMode::Stale`].
-    StaleRead {
-        /// Repeated in the response.
-        tag: u64,
-        /// The query, as the service encodes it.
-        payload: P,
+    /// Asks whether the node still works on a request that was sent on this connection. A client sends this instead of
+    /// the request again. The response is [`ClientResponse::Progress`].
+    Inquire {
+        request: RequestKey,
     },
     /// Suggests an election, because the client's requests fail. A node that misses its leader too starts a pre-vote
     /// now. The response is [`ClientResponse::Done`] in any case.
-    Suggest {
-        /// Repeated in the response.
-        tag: u64,
-    },
-    /// Commands a leader to transfer its leadership. The response is [`ClientResponse::Done`] once another leader is
-    /// heard.
-    Transfer {
-        /// Repeated in the response.
-        tag: u64,
-        /// The new leader. Without it, the member that answers fastest is chosen.
-        to: Option<NodeId>,
-    },
-    /// Asks for the node's status, and that of its process, disk and machine.
-    Report {
-        /// Repeated in the response.
-        tag: u64,
-    },
+    Suggest,
     /// Watches keys. The member answers with [`ClientResponse::Events`], now and after each change, until the watch
-    /// ends or is refused.
+    /// ends or is refused. The tag names the watch in all further messages. No other watch of this connection may have
+    /// it.
     Watch {
-        /// Names the watch in all further messages. No other watch of this connection may have it.
-        tag: u64,
         /// The first revision whose events are wanted.
         from: Revision,
         /// The number of bytes that the member may send before it waits for more credit. The events of one revision
         /// are sent together, so it may exceed this by one of them.
         credit: u32,
-        /// The keys, as the service encodes them.
+        /// The keys.
         payload: P,
     },
-    /// Adds to the credit of a watch, and asks for its progress: the member answers with [`ClientResponse::Events`]
-    /// even if there are none. With a credit of 0 it only asks.
+    /// Adds bytes to the credit of a watch, and asks for its progress: the member answers with
+    /// [`ClientResponse::Events`] even if there are none. With a credit of 0 it only asks.
     WatchCredit {
-        tag: u64,
-        /// In bytes.
         credit: u32,
     },
     /// Ends a watch. The response is [`ClientResponse::Done`], even if there is no such watch.
-    Unwatch { tag: u64 },
-    /// Asks for a snapshot that has everything up to `above`, for a backup. A node without one starts to take it. The
-    /// response is [`ClientResponse::Snapshot`] at once, so the client repeats the request until there is one.
-    Snapshot { tag: u64, above: Index },
-    /// Asks for a block of the node's snapshot. If the node has another snapshot by now, or the block is damaged, the
-    /// response is [`ClientResponse::Snapshot`].
-    SnapshotBlock { tag: u64, seal: SnapshotSeal, number: u64 },
-    /// Asks for the members and the learners, with their disks and addresses.
-    Roster { tag: u64 },
+    Unwatch,
+    Admin(Admin),
+}
+
+/// A request of an operator. The node answers it without its service.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Admin {
+    /// Asks for the node's status.
+    Status,
+    /// Asks for the node's status, and that of its process, disk and machine.
+    Report,
+    /// Asks for the configuration, the members and the learners, with their disks and addresses.
+    Roster,
+    /// Commands a leader to transfer its leadership. The response is [`ClientResponse::Done`] once another leader is
+    /// heard.
+    Transfer {
+        /// The new leader. Without it, the member that answers fastest is chosen.
+        to: Option<NodeId>,
+    },
     /// Asks the leader to change the configuration. The response is [`ClientResponse::Done`] once the leader is about
     /// to propose it. Whether it takes effect shows in the roster.
     ChangeMembers {
-        tag: u64,
         change: Box<Change>,
         /// Accepts that the cluster stops if a new disk fails.
         force: bool,
     },
-    /// Asks whether the node still works on a request that was sent on this connection. A client sends this instead of
-    /// the request again. The response is [`ClientResponse::Progress`].
-    Inquire { request: RequestKey },
+    /// Asks for a snapshot that has everything up to `above`, for a backup. A node without one starts to take it. The
+    /// response is [`ClientResponse::Snapshot`] at once, so the client repeats the request until there is one.
+    Snapshot { above: Index },
+    /// Asks for a block of the node's snapshot. If the node has another snapshot by now, or the block is damaged, the
+    /// response is [`ClientResponse::Snapshot`].
+    SnapshotBlock { seal: SnapshotSeal, number: u64 },
 }
 
-impl<P> ClientRequest<P> {
+impl From<Admin> for Body {
+    fn from(admin: Admin) -> Self {
+        Body::Admin(admin)
+    }
+}
+
+impl ClientRequest {
+    /// A request of an anonymous caller.
+    #[inline]
+    pub fn new(tag: u64, body: impl Into<Body>) -> Self {
+        Self { tag, caller: Caller::ANONYMOUS, body: body.into() }
+    }
+
+    /// This request with another caller.
+    #[inline]
+    #[must_use]
+    pub fn by(self, caller: Caller) -> Self {
+        Self { caller, ..self }
+    }
+
+    /// Gives a request that has arrived the caller of its `connection`. If the request names a program, the connection
+    /// keeps that name for its later requests.
+    #[inline]
+    pub fn set_caller(&mut self, connection: &mut Caller) {
+        if !self.caller.borrowed().is_anonymous() {
+            *connection = connection.with_program(self.caller.borrowed().program().unwrap_or_default());
+        }
+        self.caller = connection.clone();
+    }
+
     /// Identifies the request in its response.
     pub fn key(&self) -> RequestKey {
-        match self {
-            ClientRequest::Write { session, sequence, .. } => RequestKey::Write(*session, *sequence),
-            ClientRequest::Inquire { request } => *request,
-            ClientRequest::Hello { tag }
-            | ClientRequest::Register { tag }
-            | ClientRequest::KeepAlive { tag, .. }
-            | ClientRequest::Close { tag, .. }
-            | ClientRequest::Read { tag, .. }
-            | ClientRequest::Status { tag }
-            | ClientRequest::Report { tag }
-            | ClientRequest::Members { tag }
-            | ClientRequest::ParticipantRead { tag, .. }
-            | ClientRequest::StaleRead { tag, .. }
-            | ClientRequest::Suggest { tag }
-            | ClientRequest::Transfer { tag, .. }
-            | ClientRequest::Watch { tag, .. }
-            | ClientRequest::WatchCredit { tag, .. }
-            | ClientRequest::Unwatch { tag }
-            | ClientRequest::Snapshot { tag, .. }
-            | ClientRequest::SnapshotBlock { tag, .. }
-            | ClientRequest::Roster { tag }
-            | ClientRequest::ChangeMembers { tag, .. } => RequestKey::Tag(*tag),
+        match self.body {
+            Body::Write { session, sequence, .. } => RequestKey::Write(session, sequence),
+            Body::Inquire { request } => request,
+            _ => RequestKey::Tag(self.tag),
         }
     }
 }

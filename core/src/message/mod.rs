@@ -11,8 +11,8 @@ mod report;
 
 pub use address::{check_address, is_wildcard};
 pub use client::{
-    ADDRESS_MAX, ANNOUNCEMENT, ClientRequest, ClientResponse, ClusterFacts, DurableSnapshot, Founded, InForce,
-    ReadMode, Refusal, RequestKey, is_address,
+    ADDRESS_MAX, ANNOUNCEMENT, Admin, Body, ClientRequest, ClientResponse, ClusterFacts, DurableSnapshot, Founded,
+    InForce, ReadMode, Refusal, RequestKey, is_address,
 };
 pub use peer::{
     AcceptDigest, ForwardOutcome, ForwardTerms, Hello, LinkRefusal, PeerMessage, Probe, Promise, PromiseEntry,

@@ -7,7 +7,7 @@ use super::Node;
 use crate::{
     ids::{ConnectionId, Epoch, NodeId, NodeSet},
     interface::Output,
-    message::{ANNOUNCEMENT, ClientRequest, ClientResponse},
+    message::{ANNOUNCEMENT, ClientResponse, ClusterFacts},
     service::Service,
 };
 use alloc::{
@@ -31,7 +31,12 @@ impl<S: Service> Node<S> {
         if tag != ANNOUNCEMENT {
             self.announcements.subscribers.insert(connection);
         }
-        self.tell(&ClientRequest::Members { tag })
+        self.members_response(tag)
+    }
+
+    fn members_response(&self, tag: u64) -> ClientResponse {
+        let cluster = self.replica.cluster().map(|id| ClusterFacts::new(id, self.replica.configuration()));
+        ClientResponse::Members { tag, node: self.config.node, cluster, members: self.client_addresses() }
     }
 
     /// Sends the addresses to all subscribers if they have changed.
@@ -50,7 +55,7 @@ impl<S: Service> Node<S> {
         let addresses = self.client_addresses();
         if addresses != self.announcements.addresses {
             self.announcements.addresses = addresses;
-            let response = self.tell(&ClientRequest::Members { tag: ANNOUNCEMENT });
+            let response = self.members_response(ANNOUNCEMENT);
             let subscribers = self.announcements.subscribers.iter();
             out.extend(subscribers.map(|&connection| Output::Reply { connection, response: response.clone() }));
         }

@@ -28,7 +28,7 @@ use crate::{
     interface::{CloseReason, Fault, Ignored, Input, Note, Output, ReadDisk, Timer},
     journal::{Entered, Journal, JournalError, Recovered, SnapshotSeal, Ticket},
     membership::{Addresses, Roster},
-    message::{ClientRequest, Filled, Host, InForce, LinkRefusal, Report, Role, Status},
+    message::{Body, Filled, Host, InForce, LinkRefusal, Report, Role, Status},
     options::{BadOption, NodeConfig},
     replica::{
         Replica, choice,
@@ -287,7 +287,7 @@ impl<S: Service> Node<S> {
             Input::Link { peer, up } => self.link(out, peer, up),
             Input::TimeOfDay { unix_ns } => self.unix_ns = unix_ns,
             Input::Client { connection, request } => {
-                let is_write = matches!(request, ClientRequest::Write { .. });
+                let is_write = matches!(request.body, Body::Write { .. });
                 self.client(out, connection, request);
                 if is_write {
                     // The write is queued or refused. Nothing follows from it before the next [`Input::Wake`].
@@ -646,7 +646,7 @@ impl<S: Service> Node<S> {
             for (place, waiter) in replica.take_placed(turn, index) {
                 reply(turn, latencies, waiter, answers[place].clone());
             }
-            let waiters = replica.take_waiters(turn, index, digest);
+            let waiters = replica.take_waiters(turn, index);
             assert!(waiters.len() == 0 || waiters.len() == answers.len(), "one answer per command");
             for (waiter, answer) in waiters.zip(answers.drain(..)) {
                 reply(turn, latencies, waiter, answer);

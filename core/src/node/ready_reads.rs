@@ -133,7 +133,7 @@ mod tests {
 
     fn read(connection: u64, tag: u64, bytes: usize) -> Read {
         let payload = Bytes::from(vec![0; bytes]);
-        Read { connection: ConnectionId(connection), tag, payload, at: Time::ZERO }
+        Read { connection: ConnectionId(connection), tag, caller: Default::default(), payload, at: Time::ZERO }
     }
 
     fn all(ready: &mut ReadyReads) -> Vec<u64> {

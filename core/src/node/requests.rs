@@ -1,12 +1,13 @@
 //! Client requests: the node answers them, or passes them on to the replica.
 
-use super::{Node, Phase};
+use super::{Node, Phase, snapshots::Copied};
 use crate::{
     batch::Command,
+    caller::Caller,
     histogram::Latencies,
     ids::ConnectionId,
-    interface::Output,
-    message::{ClientRequest, ClientResponse, ClusterFacts, ReadMode, Refusal, RequestKey},
+    interface::{Note, Output},
+    message::{Admin, Body, ClientRequest, ClientResponse, ReadMode, Refusal, RequestKey},
     replica::{
         Replica,
         admission::{Request, Waiter},
@@ -27,169 +28,121 @@ const ANSWER_MIN: usize = 64;
 /// A longer write is not urgent. This is room for the ids of 16,000 leases.
 const URGENT_MAX: usize = 128 << 10;
 
-/// A request that needs the replica or the service.
-enum Work {
-    Command(Command),
-    Read { tag: u64, mode: ReadMode, payload: Bytes },
-}
+/// The response to a request, or `None` if it follows later.
+pub(super) type Handled = Result<Option<ClientResponse>, Refusal>;
 
 impl<S: Service> Node<S> {
     /// Handles a client's request. The reply may come later.
     pub(super) fn client(&mut self, out: &mut Vec<Output>, connection: ConnectionId, request: ClientRequest) {
         self.connections.insert(connection);
-        let reply = |out: &mut Vec<Output>, response| out.push(Output::Reply { connection, response });
-        let mut deadline = Time::NEVER;
-        let (request, work) = match request {
-            ClientRequest::Inquire { request } => {
-                let is_pending = self.replica.is_pending(connection, request);
-                return reply(out, ClientResponse::Progress { request, is_pending });
+        let (key, ClientRequest { tag, caller, body }) = (request.key(), request);
+        let waiter = Waiter::Client { connection, request: key, at: self.now };
+        let result = match body {
+            Body::Write { session, sequence, acked, timeout, payload } => {
+                let is_urgent = self.machine.service().is_urgent(&payload) && payload.len() <= URGENT_MAX;
+                let command = Command::Request { session, sequence, acked, payload };
+                self.submit(out, Request { waiter, caller, command, deadline: self.now + timeout, is_urgent })
             }
-            ClientRequest::Hello { tag } => {
-                let (node, leader) = (self.config.node, self.replica.leader());
-                return reply(out, ClientResponse::Welcome { tag, node, leader });
+            Body::Register => self.submit(out, about_session(waiter, caller, Command::Register)),
+            Body::KeepAlive { session } => {
+                self.submit(out, about_session(waiter, caller, Command::KeepAlive { session }))
             }
-            ClientRequest::Members { tag } => return reply(out, self.subscribe_to_members(connection, tag)),
-            ClientRequest::Status { .. } | ClientRequest::Report { .. } | ClientRequest::Roster { .. } => {
-                return reply(out, self.tell(&request));
+            Body::Close { session } => self.submit(out, about_session(waiter, caller, Command::Close { session })),
+            Body::Read { mode, payload } => {
+                self.read(out, mode, Read { connection, tag, caller, payload, at: self.now })
             }
-            ClientRequest::Suggest { tag } => {
+            Body::Hello => {
+                Ok(Some(ClientResponse::Welcome { tag, node: self.config.node, leader: self.replica.leader() }))
+            }
+            Body::Members => Ok(Some(self.subscribe_to_members(connection, tag))),
+            Body::Inquire { request } => {
+                Ok(Some(ClientResponse::Progress { request, is_pending: self.replica.is_pending(connection, request) }))
+            }
+            Body::Suggest => {
                 if self.phase == Phase::Running {
                     self.with_turn(out, Replica::suggested);
                 }
-                return reply(out, ClientResponse::Done { tag });
+                Ok(Some(ClientResponse::Done { tag }))
             }
-            ClientRequest::Transfer { .. } | ClientRequest::ChangeMembers { .. } => {
-                return self.command(out, connection, &request);
+            // The responses of a watch follow at the end of the loop iteration.
+            Body::Watch { from, credit, payload } => self.may_watch(&payload).and_then(|()| {
+                self.watches
+                    .add(self.machine.service(), (connection, tag), caller, &payload, from, credit)
+                    .map(|()| None)
+            }),
+            Body::WatchCredit { credit } => self.watches.add_credit((connection, tag), credit).map(|()| None),
+            Body::Unwatch => {
+                self.watches.remove((connection, tag));
+                Ok(Some(ClientResponse::Done { tag }))
             }
-            ClientRequest::Watch { .. } | ClientRequest::WatchCredit { .. } | ClientRequest::Unwatch { .. } => {
-                let response = self.watch(connection, &request);
-                return out.extend(response.map(|response| Output::Reply { connection, response }));
-            }
-            ClientRequest::Snapshot { .. } | ClientRequest::SnapshotBlock { .. } => {
-                return self.copy_snapshot(out, connection, &request);
-            }
-            ClientRequest::Register { tag } => (RequestKey::Tag(tag), Work::Command(Command::Register)),
-            ClientRequest::KeepAlive { tag, session } => {
-                (RequestKey::Tag(tag), Work::Command(Command::KeepAlive { session }))
-            }
-            ClientRequest::Close { tag, session } => (RequestKey::Tag(tag), Work::Command(Command::Close { session })),
-            ClientRequest::Write { session, sequence, acked, timeout, payload } => {
-                deadline = self.now + timeout;
-                let command = Command::Request { session, sequence, acked, payload };
-                (RequestKey::Write(session, sequence), Work::Command(command))
-            }
-            ClientRequest::Read { tag, payload } => {
-                (RequestKey::Tag(tag), Work::Read { tag, mode: ReadMode::Leader, payload })
-            }
-            ClientRequest::ParticipantRead { tag, payload } => {
-                (RequestKey::Tag(tag), Work::Read { tag, mode: ReadMode::Participant, payload })
-            }
-            ClientRequest::StaleRead { tag, payload } => {
-                (RequestKey::Tag(tag), Work::Read { tag, mode: ReadMode::Stale, payload })
-            }
+            Body::Admin(request) => self.administer(out, (connection, tag), caller, request),
         };
-        match self.objection(&work) {
-            Some(refusal) => reply(out, ClientResponse::Refused { request, refusal }),
-            None => self.begin(out, (connection, request), work, deadline),
+        match result {
+            Ok(None) => {}
+            Ok(Some(response)) => out.push(Output::Reply { connection, response }),
+            Err(refusal) => {
+                out.push(Output::Reply { connection, response: ClientResponse::Refused { request: key, refusal } });
+            }
         }
     }
 
-    fn begin(
+    #[inline]
+    fn submit(&mut self, out: &mut Vec<Output>, request: Request) -> Handled {
+        if !self.speaks() {
+            return Err(Refusal::NotReady);
+        }
+        if let Command::Request { payload, .. } = &request.command {
+            self.machine.check(Access::Write, payload)?;
+        }
+        self.with_turn(out, |replica, turn| replica.submit(turn, request));
+        Ok(None)
+    }
+
+    fn read(&mut self, out: &mut Vec<Output>, mode: ReadMode, read: Read) -> Handled {
+        let is_ready = if mode == ReadMode::Stale { self.answers() } else { self.speaks() };
+        // Without a state even a stale read has no answer. A restored state has the revision and the lease ids of the
+        // old cluster until its start.
+        if !is_ready || self.replica.has_lost_state() || self.origin().is_waiting() {
+            return Err(Refusal::NotReady);
+        }
+        self.machine.check(Access::Read, &read.payload)?;
+        match mode {
+            ReadMode::Leader => self.with_turn(out, |replica, turn| replica.read(turn, read)),
+            ReadMode::Participant => self.with_turn(out, |replica, turn| replica.participant_read(turn, read)),
+            ReadMode::Stale => self.put_off_read(out, read),
+        }
+        Ok(None)
+    }
+
+    fn administer(
         &mut self,
         out: &mut Vec<Output>,
-        (connection, request): (ConnectionId, RequestKey),
-        work: Work,
-        deadline: Time,
-    ) {
-        let at = self.now;
-        let read = |tag, payload| Read { connection, tag, payload, at };
-        match work {
-            Work::Command(command) => {
-                let waiter = Waiter::Client { connection, request, at };
-                let is_urgent = match &command {
-                    Command::Request { payload, .. } => {
-                        self.machine.service().is_urgent(payload) && payload.len() <= URGENT_MAX
-                    }
-                    Command::Register | Command::KeepAlive { .. } | Command::Close { .. } => true,
-                };
-                let request = Request { waiter, command, deadline, is_urgent };
-                self.with_turn(out, |replica, turn| replica.submit(turn, request));
-            }
-            Work::Read { tag, mode: ReadMode::Leader, payload } => {
-                self.with_turn(out, |replica, turn| replica.read(turn, read(tag, payload)));
-            }
-            Work::Read { tag, mode: ReadMode::Participant, payload } => {
-                self.with_turn(out, |replica, turn| replica.participant_read(turn, read(tag, payload)));
-            }
-            Work::Read { tag, mode: ReadMode::Stale, payload } => {
-                self.put_off_read(out, read(tag, payload));
-            }
+        (connection, tag): (ConnectionId, u64),
+        caller: Caller,
+        request: Admin,
+    ) -> Handled {
+        if let Admin::Transfer { .. } | Admin::ChangeMembers { .. } | Admin::SnapshotBlock { number: 0, .. } = request {
+            out.push(Output::Note(Note::Admin { caller: caller.clone(), request: Box::new(request.clone()) }));
         }
-    }
-
-    /// Passes an operator's command on to the replica, which carries it out if it leads.
-    fn command(&mut self, out: &mut Vec<Output>, connection: ConnectionId, command: &ClientRequest) {
-        if self.phase != Phase::Running {
-            let (request, refusal) = (command.key(), Refusal::NotReady);
-            return out.push(Output::Reply { connection, response: ClientResponse::Refused { request, refusal } });
-        }
-        self.with_turn(out, |replica, turn| match command {
-            ClientRequest::Transfer { tag, to } => replica.transfer_asked(turn, (connection, *tag), *to),
-            ClientRequest::ChangeMembers { tag, change, force } => {
-                replica.change_asked(turn, (connection, *tag), change, *force)
+        match request {
+            Admin::Status => Ok(Some(ClientResponse::Status { tag, status: Box::new(self.status()) })),
+            Admin::Report => Ok(Some(ClientResponse::Report { tag, report: Box::new(self.report()) })),
+            Admin::Roster => Ok(Some(ClientResponse::Roster { tag, roster: Box::new(self.roster()) })),
+            _ if self.phase != Phase::Running => Err(Refusal::NotReady),
+            Admin::Transfer { to } => {
+                self.with_turn(out, |replica, turn| replica.transfer_asked(turn, (connection, tag), to));
+                Ok(None)
             }
-            _ => unreachable!("other requests are no commands"),
-        });
-    }
-
-    /// Why this request cannot be served now, or at all.
-    fn objection(&self, work: &Work) -> Option<Refusal> {
-        match work {
-            Work::Read { mode: ReadMode::Stale, .. } if !self.answers() => Some(Refusal::NotReady),
-            Work::Command(_) | Work::Read { mode: ReadMode::Leader | ReadMode::Participant, .. } if !self.speaks() => {
-                Some(Refusal::NotReady)
+            Admin::ChangeMembers { change, force } => {
+                self.with_turn(out, |replica, turn| replica.change_asked(turn, (connection, tag), &change, force));
+                Ok(None)
             }
-            // Without a state even a stale read has no answer.
-            Work::Read { .. } if self.replica.has_lost_state() => Some(Refusal::NotReady),
-            // A restored state has the revision and the lease ids of the old cluster until its start.
-            Work::Read { .. } if self.origin().is_waiting() => Some(Refusal::NotReady),
-            Work::Command(Command::Request { payload, .. }) => self.machine.check(Access::Write, payload).err(),
-            Work::Command(_) => None,
-            Work::Read { payload, .. } => self.machine.check(Access::Read, payload).err(),
-        }
-    }
-
-    /// Answers a request about the node itself.
-    pub(super) fn tell(&self, question: &ClientRequest) -> ClientResponse {
-        match *question {
-            ClientRequest::Status { tag } => ClientResponse::Status { tag, status: Box::new(self.status()) },
-            ClientRequest::Report { tag } => ClientResponse::Report { tag, report: Box::new(self.report()) },
-            ClientRequest::Members { tag } => ClientResponse::Members {
-                tag,
-                node: self.config.node,
-                cluster: self.replica.cluster().map(|id| ClusterFacts::new(id, self.replica.configuration())),
-                members: self.client_addresses(),
-            },
-            ClientRequest::Roster { tag } => ClientResponse::Roster { tag, roster: Box::new(self.roster()) },
-            _ => unreachable!("other requests are `Work`"),
-        }
-    }
-
-    /// Handles a request about a watch. Returns the response, unless that follows at the end of the loop iteration.
-    fn watch(&mut self, connection: ConnectionId, request: &ClientRequest) -> Option<ClientResponse> {
-        let result = match *request {
-            ClientRequest::Watch { tag, from, credit, ref payload } => self.may_watch(payload).and_then(|()| {
-                let service = self.machine.service();
-                self.watches.add(service, (connection, tag), payload, from, credit)
-            }),
-            ClientRequest::WatchCredit { tag, credit } => self.watches.add_credit((connection, tag), credit),
-            ClientRequest::Unwatch { tag } => {
-                self.watches.remove((connection, tag));
-                return Some(ClientResponse::Done { tag });
+            Admin::Snapshot { .. } | Admin::SnapshotBlock { .. } if self.replica.has_lost_state() => {
+                Err(Refusal::NotReady)
             }
-            _ => unreachable!("this is not a request about a watch"),
-        };
-        result.err().map(|refusal| ClientResponse::Refused { request: request.key(), refusal })
+            Admin::Snapshot { above } => self.snapshot_above(above).map(|seal| Some(self.snapshot_response(tag, seal))),
+            Admin::SnapshotBlock { seal, number } => self.copy_block(out, Copied { connection, tag, seal, number }),
+        }
     }
 
     /// A member without a leader accepts only stale watches, because it may be cut off from the others.
@@ -248,7 +201,12 @@ impl<S: Service> Node<S> {
     }
 
     /// Evaluates a read on the current state. Returns the length of the result in bytes.
-    fn answer_read(&mut self, out: &mut Vec<Output>, Read { connection, tag, payload, at }: &Read) -> usize {
+    fn answer_read(&mut self, out: &mut Vec<Output>, Read { connection, tag, caller, payload, at }: &Read) -> usize {
+        if let Err(objection) = self.machine.service().authorize_read(caller.borrowed(), payload) {
+            let response = ClientResponse::Refused { request: RequestKey::Tag(*tag), refusal: objection.into() };
+            out.push(Output::Reply { connection: *connection, response });
+            return 0;
+        }
         let mut reply = Vec::new();
         self.machine.query(payload, &mut reply);
         let length = reply.len();
@@ -258,6 +216,11 @@ impl<S: Service> Node<S> {
         self.latencies.reads.record(self.now.since(*at));
         length
     }
+}
+
+/// A command about a session is urgent, and has no deadline.
+fn about_session(waiter: Waiter, caller: Caller, command: Command) -> Request {
+    Request { waiter, caller, command, deadline: Time::NEVER, is_urgent: true }
 }
 
 fn overloaded(&Read { connection, tag, .. }: &Read) -> Output {

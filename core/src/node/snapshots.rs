@@ -7,12 +7,12 @@
 //! A client copies the newest snapshot for a backup, block by block. It gets what the disk holds already, so a backup
 //! costs the event loop little more than sending it.
 
-use super::{Node, Phase};
+use super::{Node, Phase, requests::Handled};
 use crate::{
     ids::{ConnectionId, Index},
     interface::{Note, Output},
     journal::{BlockRead, SnapshotSeal},
-    message::{ClientRequest, ClientResponse, DurableSnapshot, Refusal, RequestKey},
+    message::{ClientResponse, DurableSnapshot, Refusal, RequestKey},
     replica::{Replica, snapshot::Arrived},
     service::{
         Service,
@@ -30,9 +30,9 @@ const NO_SNAPSHOTS: &str = "this member can take no snapshot, because its disk i
 #[derive(Clone, Debug)]
 pub(super) struct Copied {
     pub connection: ConnectionId,
-    tag: u64,
-    seal: SnapshotSeal,
-    number: u64,
+    pub(super) tag: u64,
+    pub(super) seal: SnapshotSeal,
+    pub(super) number: u64,
 }
 
 impl<S: Service> Node<S> {
@@ -169,34 +169,22 @@ impl<S: Service> Node<S> {
 
     // ---- Copies for clients.
 
-    /// Handles a request about the snapshot. The reply to one for a block follows when the disk has read it.
-    pub(super) fn copy_snapshot(&mut self, out: &mut Vec<Output>, connection: ConnectionId, request: &ClientRequest) {
-        let result = match *request {
-            _ if self.phase != Phase::Running || self.replica.has_lost_state() => Err(Refusal::NotReady),
-            ClientRequest::Snapshot { tag, above } => self.snapshot_above(above).map(|seal| (tag, seal)),
-            ClientRequest::SnapshotBlock { tag, seal, number } => {
-                let newest = self.journal.snapshot().copied();
-                if newest == Some(seal) && number < seal.blocks() {
-                    if self.copies.len() < COPIES_MAX && self.journal.read_block(number, out) {
-                        self.replica.keep_snapshot(self.now);
-                        return self.copies.push(Copied { connection, tag, seal, number });
-                    }
-                    Err(Refusal::OVERLOADED)
-                } else {
-                    Ok((tag, newest))
-                }
-            }
-            _ => unreachable!("this is not a request about a snapshot"),
-        };
-        let response = match result {
-            Ok((tag, newest)) => self.tell_snapshot(tag, newest),
-            Err(refusal) => ClientResponse::Refused { request: request.key(), refusal },
-        };
-        out.push(Output::Reply { connection, response });
+    /// Handles a request for a block. The reply follows when the disk has read it.
+    pub(super) fn copy_block(&mut self, out: &mut Vec<Output>, block: Copied) -> Handled {
+        let newest = self.journal.snapshot().copied();
+        if newest != Some(block.seal) || block.number >= block.seal.blocks() {
+            return Ok(Some(self.snapshot_response(block.tag, newest)));
+        }
+        if self.copies.len() >= COPIES_MAX || !self.journal.read_block(block.number, out) {
+            return Err(Refusal::OVERLOADED);
+        }
+        self.replica.keep_snapshot(self.now);
+        self.copies.push(block);
+        Ok(None)
     }
 
     /// The newest snapshot, if it has everything up to `above`. Otherwise, the next step starts to take one.
-    fn snapshot_above(&mut self, above: Index) -> Result<Option<SnapshotSeal>, Refusal> {
+    pub(super) fn snapshot_above(&mut self, above: Index) -> Result<Option<SnapshotSeal>, Refusal> {
         let newest = self.journal.snapshot().copied().filter(|seal| seal.index >= above);
         if newest.is_some() {
             return Ok(newest);
@@ -214,7 +202,7 @@ impl<S: Service> Node<S> {
         Ok(None)
     }
 
-    fn tell_snapshot(&self, tag: u64, newest: Option<SnapshotSeal>) -> ClientResponse {
+    pub(super) fn snapshot_response(&self, tag: u64, newest: Option<SnapshotSeal>) -> ClientResponse {
         let snapshot = newest.map(|seal| Box::new(DurableSnapshot { seal, revision: self.revisions.0 }));
         ClientResponse::Snapshot { tag, snapshot, written: self.journal.draft().map_or(0, |seal| seal.length) }
     }
@@ -237,7 +225,7 @@ impl<S: Service> Node<S> {
                 BlockRead::Failed => {
                     ClientResponse::Refused { request: RequestKey::Tag(tag), refusal: Refusal::OVERLOADED }
                 }
-                BlockRead::Damaged => self.tell_snapshot(tag, self.journal.snapshot().copied()),
+                BlockRead::Damaged => self.snapshot_response(tag, self.journal.snapshot().copied()),
             };
             out.push(Output::Reply { connection, response });
         }

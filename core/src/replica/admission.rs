@@ -7,7 +7,7 @@
 //!   more than [`DELAY_MAX`] election timeouts. A command that has waited for three quarters of its time is refused
 //!   too, so that its client hears of it in time, and the bottleneck works only for clients that still wait.
 //! - *Urgent commands* keep sessions and leases alive. They leave first and outside the window, within a share for each
-//!   caller and a share of the window. Beyond the first share they are ordinary commands. A few small commands
+//!   connection and a share of the window. Beyond the first share they are ordinary commands. A few small commands
 //!   go the same way, so that a flood of large values does not keep a client from taking a lock.
 //!
 //! # Why it is safe
@@ -20,6 +20,7 @@ use super::{
 };
 use crate::{
     batch::{Command, LARGE},
+    caller::Caller,
     ids::{ConnectionId, Incarnation, NodeId},
     interface::{Note, Output},
     message::{ClientResponse, Refusal, RequestKey},
@@ -108,6 +109,7 @@ impl Waiter {
 #[derive(Clone, Debug)]
 pub struct Request {
     pub waiter: Waiter,
+    pub caller: Caller,
     pub command: Command,
     /// When the client stops waiting.
     pub deadline: Time,
@@ -115,6 +117,12 @@ pub struct Request {
 }
 
 impl Request {
+    /// The most bytes that it takes in a batch.
+    #[inline]
+    fn size(&self) -> usize {
+        self.command.size_with(self.caller.borrowed())
+    }
+
     /// The longest expected delay with which it is admitted.
     pub(super) fn delay_max(&self, now: Time, options: &Options) -> Span {
         Span(self.deadline.since(now).0 / 2).min(options.election_timeout.times(DELAY_MAX))
@@ -154,7 +162,7 @@ impl Room {
     /// Reserves room for a request. The first one always fits.
     #[inline]
     fn reserve(&mut self, options: &Options, request: &Request) -> bool {
-        let (origin, size) = (origin_of(options, request.waiter), request.command.size());
+        let (origin, size) = (origin_of(options, request.waiter), request.size());
         let fits = self.origin.is_none_or(|first| first == origin && self.commands > 0 && size <= self.bytes);
         if fits {
             *self = Self { commands: self.commands - 1, bytes: self.bytes.saturating_sub(size), origin: Some(origin) };
@@ -294,7 +302,7 @@ impl Backlog {
     /// Queues a request, or refuses it. `others` is the number of further commands that count against `queue_max`.
     #[inline]
     pub(super) fn admit(&mut self, turn: &mut Turn, options: &Options, others: usize, mut request: Request) {
-        let (size, connection) = (request.command.size(), request.waiter.connection());
+        let (size, connection) = (request.size(), request.waiter.connection());
         request.is_urgent = (request.is_urgent || self.lets_pass(turn.now, size))
             && connection.and_then(|connection| self.shares.get(&connection)).is_none_or(|used| *used < URGENT_SHARE);
         if let Some(retry_after) = self.excess(turn.now, options, others, &request) {
@@ -351,7 +359,7 @@ impl Backlog {
         let (longest, bound) = (options.election_timeout.times(DELAY_MAX), request.delay_max(now, options));
         // Without a measured rate, the last delay is the best guess at the next one.
         let waited = now.since(self.ordinary[0].arrived);
-        let ahead = self.window.time_for((self.bytes + request.command.size()) as u64);
+        let ahead = self.window.time_for((self.bytes + request.size()) as u64);
         let delay = ahead.filter(|_| waited <= longest.times(2)).unwrap_or(waited);
         (is_full || delay > bound).then(|| Span(delay.0 / 2).min(options.election_timeout))
     }
@@ -372,7 +380,7 @@ impl Backlog {
     pub(super) fn may_send_ordinary(&self, now: Time) -> bool {
         let in_flight = self.window.in_flight();
         let fits = |size| in_flight == 0 || in_flight + size as u64 <= self.window.limit(now);
-        self.ordinary.front().is_some_and(|first| fits(first.request.command.size()))
+        self.ordinary.front().is_some_and(|first| fits(first.request.size()))
     }
 
     /// The bytes at which a batch is full. Several batches share a window, so that links and disks work at once.
@@ -403,7 +411,7 @@ impl Backlog {
         while self.may_send_urgent()
             && let Some(queued) = self.urgent.pop_front_if(|queued| room.reserve(options, &queued.request))
         {
-            self.urgent_in_flight += queued.request.command.size() as u64;
+            self.urgent_in_flight += queued.request.size() as u64;
             self.release(&queued);
             take(queued);
         }
@@ -429,10 +437,10 @@ impl Backlog {
         let (most, mut bytes) = (self.batch_bytes(options).min(free as usize), 0);
         loop {
             self.expire_first(turn);
-            let fits = |queued: &mut Queued| bytes == 0 || bytes + queued.request.command.size() <= most;
+            let fits = |queued: &mut Queued| bytes == 0 || bytes + queued.request.size() <= most;
             let next = self.ordinary.pop_front_if(|queued| fits(queued) && room.reserve(options, &queued.request));
             let Some(queued) = next else { break };
-            bytes += queued.request.command.size();
+            bytes += queued.request.size();
             take(queued);
         }
         self.bytes -= bytes;
@@ -515,11 +523,11 @@ impl Backlog {
 
     /// Subtracts a command that has left its queue from the counts.
     fn release(&mut self, Queued { request, share, .. }: &Queued) {
-        self.bytes -= request.command.size();
+        self.bytes -= request.size();
         if let Some(connection) = *share
             && let Some(used) = self.shares.get_mut(&connection)
         {
-            *used -= request.command.size();
+            *used -= request.size();
             if *used == 0 {
                 self.shares.remove(&connection);
             }

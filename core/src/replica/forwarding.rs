@@ -211,7 +211,7 @@ impl Replica {
         let (now, number, is_urgent) = (turn.now, *counter, backlog.may_send_urgent());
         let (mut batch, mut waiters, mut timeouts) = (BatchBuilder::default(), Vec::new(), Vec::new());
         let take = |Queued { request, .. }| {
-            batch.push(&request.command);
+            batch.push_call(request.caller.borrowed(), &request.command);
             waiters.push(Some(request.waiter));
             timeouts.push(u32::try_from(request.deadline.since(now).0 / Span::millis(1).0).unwrap_or(u32::MAX));
         };
@@ -343,10 +343,10 @@ impl Replica {
         if batch.is_large() || self.requests.backlog.is_standing(turn.now) {
             tell(turn, ForwardOutcome::Received);
         }
-        for ((place, command), timeout) in (0..).zip(batch.owned_commands()).zip(&terms.timeouts) {
+        for ((place, (caller, command)), timeout) in (0..).zip(batch.owned_calls()).zip(&terms.timeouts) {
             let waiter = Waiter::Forwarder { node: from, nonce, place, write: command.write() };
             let deadline = turn.now + Span::millis(u64::from(*timeout));
-            self.submit(turn, Request { waiter, command, deadline, is_urgent: terms.is_urgent });
+            self.submit(turn, Request { waiter, caller, command, deadline, is_urgent: terms.is_urgent });
         }
     }
 }

@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     batch::{Batch, BatchBuilder},
-    ids::{ConnectionId, Digest, Index},
+    ids::{ConnectionId, Index},
     interface::Note,
     message::Refusal,
     time::Time,
@@ -210,7 +210,8 @@ impl Replica {
     }
 
     /// The recipients of the results of the batch executed at `index`.
-    pub fn take_waiters(&mut self, turn: &mut Turn, index: Index, digest: Digest) -> vec_deque::Drain<'_, Waiter> {
-        self.requests.take_waiters(turn, &self.options, (index, digest), self.following)
+    pub fn take_waiters(&mut self, turn: &mut Turn, index: Index) -> vec_deque::Drain<'_, Waiter> {
+        let batch = self.log.committed(index).expect("executed entries are committed");
+        self.requests.take_waiters(turn, &self.options, (index, batch), self.following)
     }
 }

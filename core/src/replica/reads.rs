@@ -30,6 +30,7 @@ use super::{
     turn::{Effect, Turn},
 };
 use crate::{
+    caller::Caller,
     ids::{ConnectionId, Index, NodeId, NodeSet, View},
     interface::{Ignored, Note, Output, StepDown},
     message::{ClientResponse, PeerMessage, Refusal, RequestKey},
@@ -45,6 +46,7 @@ pub struct Read {
     pub connection: ConnectionId,
     /// The client's number for the request.
     pub tag: u64,
+    pub caller: Caller,
     /// The query, as the service encodes it.
     pub payload: Bytes,
     /// When it arrived.
@@ -251,7 +253,8 @@ impl Replica {
             let Sent { index, since, at, reads, .. } = sent;
             if self.options.is_slow(turn.now.since(since)) {
                 let (requests, queue, consensus) = (reads.len() as u32, at.since(since), turn.now.since(at));
-                turn.note(Note::Slow { index, requests, queue, sync: Span::ZERO, consensus });
+                let caller = reads.first().map(|read| read.caller.clone()).unwrap_or_default();
+                turn.note(Note::Slow { index, requests, caller, queue, sync: Span::ZERO, consensus });
             }
             self.reads.confirmed.push_back((index, reads));
         }

@@ -83,11 +83,12 @@ struct Placed {
 impl Placed {
     /// A report of the time that the commands spent in each phase, for a batch that was slow.
     #[cold]
-    fn slow(&self, now: Time) -> Note {
+    fn slow(&self, now: Time, batch: &Batch) -> Note {
         let durable = self.durable.unwrap_or(self.proposed);
         Note::Slow {
             index: self.index,
             requests: self.count as u32,
+            caller: batch.calls().next().map(|(caller, _)| caller.to_caller()).unwrap_or_default(),
             queue: self.proposed.since(self.begun),
             sync: durable.since(self.proposed),
             consensus: now.since(durable),
@@ -177,14 +178,14 @@ impl RequestQueue {
         let Self { backlog, builder, waiters, .. } = self;
         let (now, index, first) = (turn.now, cut.index, waiters.len());
         let (begun, is_standing) = (backlog.since().unwrap_or(now), backlog.is_standing(now));
-        let mut take = |Queued { request: Request { waiter, mut command, .. }, .. }| {
+        let mut take = |Queued { request: Request { waiter, caller, mut command, .. }, .. }| {
             if let Command::Request { session, sequence, payload, .. } = &mut command
                 && payload.len() >= LARGE
                 && (cut.has_executed)(*session, *sequence)
             {
                 payload.clear();
             }
-            builder.push(&command);
+            builder.push_call(caller.borrowed(), &command);
             waiters.push_back(waiter);
         };
         let mut room = Room::new(options.max_batch, options.max_batch_bytes);
@@ -274,7 +275,7 @@ impl RequestQueue {
         &mut self,
         turn: &mut Turn,
         options: &Options,
-        (index, digest): (Index, Digest),
+        (index, batch): (Index, &Batch),
         leader: Option<NodeId>,
     ) -> vec_deque::Drain<'_, Waiter> {
         self.executed = index;
@@ -284,12 +285,12 @@ impl RequestQueue {
         };
         assert!(first.index == index, "batches are applied in order, and so were they proposed");
         self.batch_delay.executed(turn.now, turn.now.since(first.proposed));
-        if first.digest != digest {
+        if first.digest != batch.digest() {
             self.give_up(turn, first.count, leader);
             return self.waiters.drain(..0);
         }
         if options.is_slow(turn.now.since(first.begun)) {
-            turn.note(first.slow(turn.now));
+            turn.note(first.slow(turn.now, batch));
         }
         self.waiters.range(..first.count).for_each(|waiter| self.backlog.finish(waiter));
         self.waiters.drain(..first.count)

@@ -20,6 +20,7 @@ pub use session::{Answer, Machine};
 
 use crate::{
     backup::RestoredLeases,
+    caller::CallerRef,
     configuration::Configuration,
     ids::{Index, Revision},
     message::{AlarmKind, Filled, Refusal, Usage},
@@ -38,15 +39,17 @@ pub const ANTICIPATED_MAX: usize = 32;
 /// The longest brief form of a reply, in bytes. A session stores as much without an allocation.
 pub const BRIEF_MAX: usize = 38;
 
-/// The position and time of a request's execution. They are the same on every replica.
+/// The position, time and caller of a request's execution. They are the same on every replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Applied {
+pub struct Applied<'a> {
     /// The index of its batch.
     pub index: Index,
     /// Its position in the batch.
     pub position: u32,
     /// Log time. It never goes back, and runs ahead of real time only by the rate error of the clocks.
     pub log_time: Time,
+    /// Who has sent the request. Rights to write are checked here, so that all replicas decide alike.
+    pub caller: CallerRef<'a>,
 }
 
 /// How a request is to be executed.
@@ -142,7 +145,7 @@ pub trait Service {
     fn revision(&self) -> Revision;
 
     /// Called before each batch of requests, with its log time. This is where a service ends what has expired, such as
-    /// leases. `at.position` is 0.
+    /// leases. `at.position` is 0, and `at.caller` is anonymous.
     fn advance(&mut self, _at: &Applied) {}
 
     /// The earliest log time at which something may expire; `None` if nothing can. The leader proposes empty batches
@@ -170,6 +173,17 @@ pub trait Service {
     /// Checks a request before it is proposed or evaluated: it must be well-formed and within the limits, and for
     /// [`Access::Read`] it must not write, whatever the client claims.
     fn check(&self, access: Access, request: &[u8]) -> Result<(), Objection>;
+
+    /// Whether `caller` may have the result of a read. Called on the state that answers it, right before
+    /// [`Service::query`].
+    fn authorize_read(&self, _caller: CallerRef<'_>, _request: &[u8]) -> Result<(), Objection> {
+        Ok(())
+    }
+
+    /// Whether `caller` may have the events of a watch. Called before each response, so a watch ends with the right.
+    fn authorize_watch(&self, _caller: CallerRef<'_>, _watch: &[u8]) -> Result<(), Objection> {
+        Ok(())
+    }
 
     /// Whether a write keeps something alive that would expire, such as a lease. Under overload it goes before others.
     fn is_urgent(&self, _request: &[u8]) -> bool {

@@ -230,13 +230,13 @@ pub fn decode_frame<M: Framed>(frame: &Bytes) -> Result<M, FrameError> {
 /// leaves.
 ///
 /// ```
-/// use iosdb_core::{message::ClientRequest, wire::{Encoder, FrameReader, SmallPayloads}};
+/// use iosdb_core::{message::{Admin, ClientRequest}, wire::{Encoder, FrameReader, SmallPayloads}};
 /// let mut encoder = Encoder::default();
-/// let received = encoder.encode(&ClientRequest::Status { tag: 7 }).unwrap().concat();
+/// let received = encoder.encode(&ClientRequest::new(7, Admin::Status)).unwrap().concat();
 /// let (mut reader, mut payloads) = (FrameReader::<ClientRequest>::default(), SmallPayloads::default());
 /// let mut bytes = received.as_slice();
 /// while let Some(request) = reader.read(&mut bytes, &mut payloads).unwrap() {
-///     assert_eq!(request, ClientRequest::Status { tag: 7 });
+///     assert_eq!(request, ClientRequest::new(7, Admin::Status));
 /// }
 /// ```
 #[derive(Debug)]

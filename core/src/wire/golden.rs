@@ -16,13 +16,20 @@ fn check<M: Framed + Debug>(messages: &[M], expected: &Expect) {
         if bytes.len() >= 150 {
             continue;
         }
-        let name: String = format!("{message:?}").chars().take_while(|c| c.is_alphanumeric()).collect();
+        let name: String = text_of(message).chars().take_while(|c| c.is_alphanumeric()).collect();
         text += &format!("{name} {}\n", hex(&bytes[..HEAD_LEN]));
         for row in bytes[HEAD_LEN..].chunks(40) {
             text += &format!("  {}\n", hex(row));
         }
     }
     expected.assert_eq(&text);
+}
+
+/// The debug form of a message, from the name of its variant on.
+fn text_of(message: &impl Debug) -> String {
+    let text = format!("{message:?}");
+    let body = text.split_once("body: ").map_or(&*text, |(_, body)| body);
+    body.trim_start_matches("Admin(").into()
 }
 
 #[test]

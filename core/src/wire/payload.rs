@@ -4,10 +4,11 @@
 use super::frame::{FrameError, Kind};
 use crate::{
     batch::Batch,
+    caller::Caller,
     ids::Index,
-    message::{ClientRequest, ClientResponse, PeerMessage, Promise, PromiseEntry},
+    message::{Body, ClientRequest, ClientResponse, PeerMessage, Promise, PromiseEntry},
 };
-use alloc::{boxed::Box, vec::Vec};
+use alloc::{boxed::Box, string::String, vec::Vec};
 use bytes::Bytes;
 use core::convert::Infallible;
 use serde::{Serialize, de::DeserializeOwned};
@@ -57,18 +58,21 @@ impl Framed for ClientRequest {
     const FRAME_MAX: usize = 33 << 16;
     /// A change with the longest addresses for 16 members.
     const HEADER_MAX: usize = 16 << 10;
-    type Header = ClientRequest<u32>;
+    /// The tag, the name of the caller's program, and the body. There is no field in which a client could claim a user or
+    /// an address.
+    type Header = (u64, String, Body<u32>);
 
-    fn to_header<'m>(&'m self, payload: &mut dyn FnMut(&'m Bytes)) -> ClientRequest<u32> {
-        let Ok(header) = self.try_map_payloads(&mut |bytes| length(bytes, payload));
-        header
+    fn to_header<'m>(&'m self, payload: &mut dyn FnMut(&'m Bytes)) -> Self::Header {
+        let Ok(body) = self.body.try_map_payloads(&mut |bytes| length(bytes, payload));
+        (self.tag, self.caller.borrowed().program().unwrap_or_default().into(), body)
     }
 
     fn from_header(
-        header: &ClientRequest<u32>,
+        (tag, program, body): &Self::Header,
         payload: &mut dyn FnMut(usize) -> Result<Bytes, FrameError>,
     ) -> Result<Self, FrameError> {
-        header.try_map_payloads(&mut |length| payload(*length as usize))
+        let caller = if program.is_empty() { Caller::ANONYMOUS } else { Caller::ANONYMOUS.with_program(program) };
+        Ok(Self { tag: *tag, caller, body: body.try_map_payloads(&mut |length| payload(*length as usize))? })
     }
 }
 
@@ -187,42 +191,25 @@ impl<P> Promise<P> {
     }
 }
 
-impl<P> ClientRequest<P> {
+impl<P> Body<P> {
     /// Converts the payload with `hold`.
-    pub fn try_map_payloads<'m, Q, E>(
-        &'m self,
-        hold: &mut impl FnMut(&'m P) -> Result<Q, E>,
-    ) -> Result<ClientRequest<Q>, E> {
+    fn try_map_payloads<'m, Q, E>(&'m self, hold: &mut impl FnMut(&'m P) -> Result<Q, E>) -> Result<Body<Q>, E> {
         Ok(match *self {
-            ClientRequest::Hello { tag } => ClientRequest::Hello { tag },
-            ClientRequest::Register { tag } => ClientRequest::Register { tag },
-            ClientRequest::Write { session, sequence, acked, timeout, ref payload } => {
-                ClientRequest::Write { session, sequence, acked, timeout, payload: hold(payload)? }
+            Body::Hello => Body::Hello,
+            Body::Members => Body::Members,
+            Body::Register => Body::Register,
+            Body::KeepAlive { session } => Body::KeepAlive { session },
+            Body::Close { session } => Body::Close { session },
+            Body::Write { session, sequence, acked, timeout, ref payload } => {
+                Body::Write { session, sequence, acked, timeout, payload: hold(payload)? }
             }
-            ClientRequest::KeepAlive { tag, session } => ClientRequest::KeepAlive { tag, session },
-            ClientRequest::Close { tag, session } => ClientRequest::Close { tag, session },
-            ClientRequest::Read { tag, ref payload } => ClientRequest::Read { tag, payload: hold(payload)? },
-            ClientRequest::Status { tag } => ClientRequest::Status { tag },
-            ClientRequest::Members { tag } => ClientRequest::Members { tag },
-            ClientRequest::ParticipantRead { tag, ref payload } => {
-                ClientRequest::ParticipantRead { tag, payload: hold(payload)? }
-            }
-            ClientRequest::StaleRead { tag, ref payload } => ClientRequest::StaleRead { tag, payload: hold(payload)? },
-            ClientRequest::Suggest { tag } => ClientRequest::Suggest { tag },
-            ClientRequest::Transfer { tag, to } => ClientRequest::Transfer { tag, to },
-            ClientRequest::Report { tag } => ClientRequest::Report { tag },
-            ClientRequest::Watch { tag, from, credit, ref payload } => {
-                ClientRequest::Watch { tag, from, credit, payload: hold(payload)? }
-            }
-            ClientRequest::WatchCredit { tag, credit } => ClientRequest::WatchCredit { tag, credit },
-            ClientRequest::Unwatch { tag } => ClientRequest::Unwatch { tag },
-            ClientRequest::Snapshot { tag, above } => ClientRequest::Snapshot { tag, above },
-            ClientRequest::SnapshotBlock { tag, seal, number } => ClientRequest::SnapshotBlock { tag, seal, number },
-            ClientRequest::Inquire { request } => ClientRequest::Inquire { request },
-            ClientRequest::Roster { tag } => ClientRequest::Roster { tag },
-            ClientRequest::ChangeMembers { tag, ref change, force } => {
-                ClientRequest::ChangeMembers { tag, change: change.clone(), force }
-            }
+            Body::Read { mode, ref payload } => Body::Read { mode, payload: hold(payload)? },
+            Body::Inquire { request } => Body::Inquire { request },
+            Body::Suggest => Body::Suggest,
+            Body::Watch { from, credit, ref payload } => Body::Watch { from, credit, payload: hold(payload)? },
+            Body::WatchCredit { credit } => Body::WatchCredit { credit },
+            Body::Unwatch => Body::Unwatch,
+            Body::Admin(ref admin) => Body::Admin(admin.clone()),
         })
     }
 }

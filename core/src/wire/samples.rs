@@ -2,6 +2,7 @@
 
 use crate::{
     batch::{Batch, BatchBuilder, Command, Stamp},
+    caller::Caller,
     configuration::{Change, ConfigurationDraft},
     ids::{ClusterId, Digest, DiskNonce, Epoch, Incarnation, Index, NodeId, Revision, Sequence, SessionId, View},
     journal::SnapshotSeal,
@@ -148,40 +149,45 @@ fn later_peer_messages(ask: (Incarnation, u64)) -> Vec<PeerMessage> {
 
 pub(super) fn requests() -> Vec<ClientRequest> {
     let tag = 1 << 40;
-    let write = |length| ClientRequest::Write {
-        session: SESSION,
-        sequence: Sequence(9),
-        acked: Sequence(8),
-        timeout: Span::FOREVER,
-        payload: Bytes::from(vec![b'w'; length]),
+    let write = |length| {
+        ClientRequest::new(
+            0,
+            Body::Write {
+                session: SESSION,
+                sequence: Sequence(9),
+                acked: Sequence(8),
+                timeout: Span::FOREVER,
+                payload: Bytes::from(vec![b'w'; length]),
+            },
+        )
     };
     vec![
-        ClientRequest::Hello { tag },
-        ClientRequest::Register { tag },
+        ClientRequest::new(tag, Body::Hello),
+        ClientRequest::new(tag, Body::Register),
         write(0),
         write(64),
         write(257),
         write(1025),
         write(1 << 20),
-        ClientRequest::KeepAlive { tag, session: SESSION },
-        ClientRequest::Close { tag, session: SESSION },
-        ClientRequest::Read { tag, payload: Bytes::from_static(b"get A") },
-        ClientRequest::Status { tag },
-        ClientRequest::Members { tag },
-        ClientRequest::ParticipantRead { tag, payload: Bytes::from_static(b"get A") },
-        ClientRequest::StaleRead { tag, payload: Bytes::from_static(b"get A") },
-        ClientRequest::Suggest { tag },
-        ClientRequest::Transfer { tag, to: None },
-        ClientRequest::Transfer { tag, to: Some(NodeId(2)) },
-        ClientRequest::Report { tag },
-        ClientRequest::Watch { tag, from: Revision(7), credit: 1 << 20, payload: Bytes::from_static(b"A") },
-        ClientRequest::WatchCredit { tag, credit: 1 << 16 },
-        ClientRequest::Unwatch { tag },
-        ClientRequest::Snapshot { tag, above: Index(5) },
-        ClientRequest::SnapshotBlock { tag, seal: seal(), number: 3 },
-        ClientRequest::Roster { tag },
-        ClientRequest::ChangeMembers { tag, change: Box::new(change()), force: true },
-        ClientRequest::Inquire { request: RequestKey::Write(SESSION, Sequence(9)) },
+        ClientRequest::new(tag, Body::KeepAlive { session: SESSION }),
+        ClientRequest::new(tag, Body::Close { session: SESSION }),
+        ClientRequest::new(tag, Body::Read { mode: ReadMode::Leader, payload: Bytes::from_static(b"get A") }),
+        ClientRequest::new(tag, Admin::Status),
+        ClientRequest::new(tag, Body::Members).by(Caller::ANONYMOUS.with_program("ios")),
+        ClientRequest::new(tag, Body::Read { mode: ReadMode::Participant, payload: Bytes::from_static(b"get A") }),
+        ClientRequest::new(tag, Body::Read { mode: ReadMode::Stale, payload: Bytes::from_static(b"get A") }),
+        ClientRequest::new(tag, Body::Suggest),
+        ClientRequest::new(tag, Admin::Transfer { to: None }),
+        ClientRequest::new(tag, Admin::Transfer { to: Some(NodeId(2)) }),
+        ClientRequest::new(tag, Admin::Report),
+        ClientRequest::new(tag, Body::Watch { from: Revision(7), credit: 1 << 20, payload: Bytes::from_static(b"A") }),
+        ClientRequest::new(tag, Body::WatchCredit { credit: 1 << 16 }),
+        ClientRequest::new(tag, Body::Unwatch),
+        ClientRequest::new(tag, Admin::Snapshot { above: Index(5) }),
+        ClientRequest::new(tag, Admin::SnapshotBlock { seal: seal(), number: 3 }),
+        ClientRequest::new(tag, Admin::Roster),
+        ClientRequest::new(tag, Admin::ChangeMembers { change: Box::new(change()), force: true }),
+        ClientRequest::new(0, Body::Inquire { request: RequestKey::Write(SESSION, Sequence(9)) }),
     ]
 }
 

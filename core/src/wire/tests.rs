@@ -43,7 +43,7 @@ fn read_error<M: Framed + Debug>(bytes: &[u8]) -> FrameError {
         }
     };
     assert_eq!(
-        reader.read(&mut encode(&ClientRequest::Hello { tag: 0 }).as_ref(), &mut payloads).unwrap_err(),
+        reader.read(&mut encode(&ClientRequest::new(0, Body::Hello)).as_ref(), &mut payloads).unwrap_err(),
         error,
         "after an error the stream stays unreadable"
     );
@@ -75,22 +75,27 @@ fn check_round_trip<M: Framed + PartialEq + Debug>(messages: &[M]) {
 }
 
 /// Checks that the samples include every variant: a variant number one higher must not decode. (Zeros decode as any
-/// fields.)
-fn check_complete<M: Framed + Debug>(messages: &[M]) {
-    let variants: Vec<u8> = messages.iter().map(|message| encode(message)[HEAD_LEN]).collect();
+/// fields.) In the header, the variant follows `prefix`.
+fn check_complete<M: Framed + Debug>(messages: &[M], prefix: &[u8]) {
+    let variants: Vec<u8> =
+        messages.iter().filter_map(|message| Some(encode(message)[HEAD_LEN..].strip_prefix(prefix)?[0])).collect();
     let last = *variants.iter().max().unwrap();
     assert!((0..=last).all(|variant| variants.contains(&variant)));
     let mut header = [0; 100];
-    header[0] = last + 1;
+    header[..prefix.len()].copy_from_slice(prefix);
+    header[prefix.len()] = last + 1;
     let error = decode_frame::<M>(&forge::<M>(&header, &[])).unwrap_err();
     assert_eq!(error, FrameError::Header(M::KIND), "a variant after number {last} has no sample");
 }
 
 #[test]
 fn every_variant_has_a_sample() {
-    check_complete(&peer_messages());
-    check_complete(&requests());
-    check_complete(&responses());
+    check_complete(&peer_messages(), &[]);
+    let requests: Vec<_> = requests().into_iter().map(|request| ClientRequest::new(0, request.body)).collect();
+    check_complete(&requests, &[0, 0]);
+    let admin = encode(&ClientRequest::new(0, Admin::Status));
+    check_complete(&requests, &admin[HEAD_LEN..][..3]);
+    check_complete(&responses(), &[]);
 }
 
 #[test]
@@ -228,7 +233,8 @@ fn a_large_frame_is_refused_by_its_reader_and_by_its_sender() {
     assert_eq!(error, FrameError::TooLarge { limit: 99, actual: 100 });
 
     let mut encoder = Encoder::default();
-    let write = |length| ClientRequest::Read { tag: 1, payload: Bytes::from(vec![0; length]) };
+    let write =
+        |length| ClientRequest::new(1, Body::Read { mode: ReadMode::Leader, payload: Bytes::from(vec![0; length]) });
     let limit = ClientRequest::FRAME_MAX;
     let error = encoder.encode(&write(limit)).unwrap_err();
     assert_eq!(error, FrameError::TooLarge { limit: limit as u64, actual: limit as u64 + 20 });
@@ -236,7 +242,7 @@ fn a_large_frame_is_refused_by_its_reader_and_by_its_sender() {
     let entries = PeerMessage::Entries { nonce: (Incarnation(1), 1), leading: None, entries };
     let error = encoder.encode(&entries).err().unwrap();
     assert!(matches!(error, FrameError::HeaderTooLarge { limit: 0x10_0000, .. }), "{error}");
-    let small = ClientRequest::Hello { tag: 1 };
+    let small = ClientRequest::new(1, Body::Hello);
     assert_eq!(encoder.encode(&small).unwrap().concat(), encode(&small), "a refusal leaves nothing behind");
 }
 
@@ -263,7 +269,10 @@ fn the_contents_of_a_message_are_checked_too() {
 fn a_message_has_the_same_bytes_for_one_receiver_as_for_many() {
     let mut encoder = Encoder::default();
     for length in [0, 10, 256, 257, 5000, 3] {
-        let request = ClientRequest::Read { tag: length as u64, payload: Bytes::from(vec![7; length]) };
+        let request = ClientRequest::new(
+            length as u64,
+            Body::Read { mode: ReadMode::Leader, payload: Bytes::from(vec![7; length]) },
+        );
         let bytes = match encoder.encode_for_one(&request).unwrap() {
             Encoded::Piece(piece) => piece.to_vec(),
             Encoded::Chunks(chunks) => chunks.concat(),

@@ -6,7 +6,7 @@ use iosdb_core::{
     configuration::ConfigurationHistory,
     ids::{NodeId, OpId},
     journal::SnapshotSeal,
-    message::{ClientRequest, ClientResponse, DurableSnapshot},
+    message::{Admin, ClientRequest, ClientResponse, DurableSnapshot},
     service::{
         Machine, Service,
         snapshot::{Restorer, Snapshotter},
@@ -43,7 +43,7 @@ pub fn back_up(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
         cluster.answer.take().ok_or("there is no answer yet")
     };
     let snapshot = loop {
-        match ask(ClientRequest::Snapshot { tag: 1, above })? {
+        match ask(ClientRequest::new(1, Admin::Snapshot { above }))? {
             ClientResponse::Snapshot { snapshot: Some(snapshot), .. } => break *snapshot,
             ClientResponse::Snapshot { .. } => {}
             other => return Err(other.to_string()),
@@ -51,7 +51,7 @@ pub fn back_up(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
     };
     let mut stream = Vec::new();
     for number in 0..snapshot.seal.blocks() {
-        match ask(ClientRequest::SnapshotBlock { tag: 2, seal: snapshot.seal, number })? {
+        match ask(ClientRequest::new(2, Admin::SnapshotBlock { seal: snapshot.seal, number }))? {
             ClientResponse::SnapshotBlock { payload, .. } => stream.extend_from_slice(&payload),
             other => return Err(other.to_string()),
         }

@@ -8,7 +8,7 @@ use iosdb_core::{
     ids::{ConnectionId, DiskNonce, NodeId, NodeSet, OpId, Sequence, SessionId},
     interface::{DiskError, DiskResult, Input, Output, Timer},
     journal,
-    message::{ClientRequest, ClientResponse, Founded, PeerMessage, RequestKey},
+    message::{Body, ClientRequest, ClientResponse, Founded, PeerMessage, RequestKey},
     options::{JournalOptions, Options, Seal, Thrifty},
     quorum::QuorumSpec,
     time::{Span, Time},
@@ -356,11 +356,7 @@ impl Cluster {
 
     /// Sends a client's request.
     pub fn ask(&mut self, id: NodeId, request: ClientRequest) {
-        if let ClientRequest::Write { payload, .. }
-        | ClientRequest::Read { payload, .. }
-        | ClientRequest::ParticipantRead { payload, .. }
-        | ClientRequest::StaleRead { payload, .. } = &request
-        {
+        if let Body::Write { payload, .. } | Body::Read { payload, .. } = &request.body {
             self.requests.insert(request.key(), payload.clone());
         }
         self.step(id, Input::Client { connection: self.client, request });

@@ -64,7 +64,7 @@ use iosdb_core::{
     ids::{DiskNonce, Index, NodeId, OpId, Sequence},
     interface::{DiskError, DiskResult, Input},
     membership::{Addresses, Disk, Edit, EditError, Setting},
-    message::{ClientRequest, Role},
+    message::{Admin, Body, ClientRequest, ReadMode, Role},
     service::Access,
     time::Span,
 };
@@ -271,9 +271,9 @@ fn session(cluster: &mut Cluster, name: &str, id: NodeId) -> Result<(), String> 
     let tag = cluster.tag;
     let session = cluster.session.ok_or("there is no session");
     let request = match name {
-        "register" => ClientRequest::Register { tag },
-        "keep-alive" => ClientRequest::KeepAlive { tag, session: session? },
-        _ => ClientRequest::Close { tag, session: session? },
+        "register" => ClientRequest::new(tag, Body::Register),
+        "keep-alive" => ClientRequest::new(tag, Body::KeepAlive { session: session? }),
+        _ => ClientRequest::new(tag, Body::Close { session: session? }),
     };
     cluster.ask(id, request);
     Ok(())
@@ -283,7 +283,7 @@ fn transfer(cluster: &mut Cluster, id: NodeId, to: Option<&str>) -> Result<(), S
     cluster.node(id)?;
     cluster.tag += 1;
     let (tag, to) = (cluster.tag, to.map(parse_node).transpose()?);
-    cluster.ask(id, ClientRequest::Transfer { tag, to });
+    cluster.ask(id, ClientRequest::new(tag, Admin::Transfer { to }));
     Ok(())
 }
 
@@ -319,7 +319,7 @@ fn change(cluster: &mut Cluster, id: NodeId, settings: &[&str]) -> Result<(), St
         edited => edited.map_err(|error| error.to_string())?.ok_or("nothing would change")?,
     };
     cluster.tag += 1;
-    cluster.ask(id, ClientRequest::ChangeMembers { tag: cluster.tag, change: Box::new(change), force });
+    cluster.ask(id, ClientRequest::new(cluster.tag, Admin::ChangeMembers { change: Box::new(change), force }));
     Ok(())
 }
 
@@ -327,7 +327,7 @@ fn suggest(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
     cluster.node(id)?;
     cluster.tag += 1;
     let tag = cluster.tag;
-    cluster.ask(id, ClientRequest::Suggest { tag });
+    cluster.ask(id, ClientRequest::new(tag, Body::Suggest));
     Ok(())
 }
 
@@ -346,12 +346,12 @@ fn request(cluster: &mut Cluster, id: NodeId, verb: &str, arguments: &[&str], ac
     if access == Access::Read {
         cluster.tag += 1;
         let tag = cluster.tag;
-        cluster.ask(id, ClientRequest::Read { tag, payload });
+        cluster.ask(id, ClientRequest::new(tag, Body::Read { mode: ReadMode::Leader, payload }));
         return Ok(());
     }
     let session = cluster.session.ok_or("there is no session; `register` opens one")?;
     cluster.sequence.0 += 1;
-    let request = ClientRequest::Write { session, sequence: cluster.sequence, acked, timeout, payload };
+    let request = ClientRequest::new(0, Body::Write { session, sequence: cluster.sequence, acked, timeout, payload });
     cluster.last_write = Some(request.clone());
     cluster.ask(id, request);
     Ok(())
@@ -373,9 +373,9 @@ fn pretend(cluster: &mut Cluster, id: NodeId, mode: &str, line: &str) -> Result<
     cluster.tag += 1;
     let tag = cluster.tag;
     let request = match mode {
-        "get" => ClientRequest::Read { tag, payload },
-        "stale" => ClientRequest::StaleRead { tag, payload },
-        _ => ClientRequest::ParticipantRead { tag, payload },
+        "get" => ClientRequest::new(tag, Body::Read { mode: ReadMode::Leader, payload }),
+        "stale" => ClientRequest::new(tag, Body::Read { mode: ReadMode::Stale, payload }),
+        _ => ClientRequest::new(tag, Body::Read { mode: ReadMode::Participant, payload }),
     };
     cluster.ask(id, request);
     Ok(())
@@ -383,19 +383,25 @@ fn pretend(cluster: &mut Cluster, id: NodeId, mode: &str, line: &str) -> Result<
 
 fn again(cluster: &mut Cluster, id: NodeId, acked: Option<&str>) -> Result<(), String> {
     cluster.node(id)?;
-    let Some(ClientRequest::Write { session, sequence, payload, .. }) = cluster.last_write.clone() else {
+    let Some(ClientRequest { body: Body::Write { session, sequence, payload, .. }, .. }) = cluster.last_write.clone()
+    else {
         return Err("there was no write".to_string());
     };
     let acked = acked.and_then(|word| word.strip_prefix("acked=")).map_or(Ok(0), number)?;
-    cluster
-        .ask(id, ClientRequest::Write { session, sequence, acked: Sequence(acked), timeout: Span::FOREVER, payload });
+    cluster.ask(
+        id,
+        ClientRequest::new(
+            0,
+            Body::Write { session, sequence, acked: Sequence(acked), timeout: Span::FOREVER, payload },
+        ),
+    );
     Ok(())
 }
 
 fn inquire(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
     cluster.node(id)?;
     let request = cluster.last_write.as_ref().ok_or("there was no write")?.key();
-    cluster.ask(id, ClientRequest::Inquire { request });
+    cluster.ask(id, ClientRequest::new(0, Body::Inquire { request }));
     Ok(())
 }
 

@@ -13,7 +13,7 @@ use iosdb_core::{
     ids::{ConnectionId, NodeId},
     interface::{DiskAction, FileId, Input, Output},
     level,
-    message::{ClientRequest, Role},
+    message::{Admin, ClientRequest, Role},
     options::Options,
     ram_disk::RamDisk,
     time::Time,
@@ -122,7 +122,7 @@ fn an_older_program_opens_a_directory_until_the_level_is_raised() {
         let mut node = open(&mut disk, new).unwrap();
         run(&mut node, &mut disk, leads);
         let change = Change { level: new, ..node.roster().as_change() };
-        let request = ClientRequest::ChangeMembers { tag: 1, change: Box::new(change.clone()), force: false };
+        let request = ClientRequest::new(1, Admin::ChangeMembers { change: Box::new(change.clone()), force: false });
         node.step(Time::ZERO, Input::Client { connection: ConnectionId(1), request }, &mut Vec::new());
         let written = run(&mut node, &mut disk, |node| node.epoch() == change.epoch && leads(node));
 

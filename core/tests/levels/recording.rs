@@ -6,9 +6,10 @@ use iosdb_core::{
     interface::ReadDisk,
     journal,
     membership::Addresses,
-    service::store::{Operation, request},
+    message::Body,
     time::Span,
 };
+use iosdb_store::{Operation, request};
 
 /// A directory with a snapshot, changes before and after it, and the keys that the tests expect, as text.
 pub fn directory(level: u32) -> String {
@@ -22,21 +23,21 @@ pub fn directory(level: u32) -> String {
     let put = |sequence, key: &str, value: &str| {
         let payload = request::encode(&[Operation::put(key.as_bytes(), value.as_bytes())]).unwrap();
         let (sequence, acked) = (Sequence(sequence), Sequence(0));
-        ClientRequest::Write { session, sequence, acked, timeout: Span::FOREVER, payload }
+        ClientRequest::new(0, Body::Write { session, sequence, acked, timeout: Span::FOREVER, payload })
     };
     let change = |node: &Node<Store>, window| {
         let mut change = Change { level, ..node.roster().as_change() };
         change.draft.window = window;
         change.addresses = vec![Addresses { client: Some(format!("n0:{window}")), ..Addresses::default() }];
-        ClientRequest::ChangeMembers { tag: 1, change: Box::new(change), force: false }
+        ClientRequest::new(1, Admin::ChangeMembers { change: Box::new(change), force: false })
     };
     let mut ask = |node: &mut Node<Store>, request| {
         node.step(Time::ZERO, Input::Client { connection: ConnectionId(1), request }, &mut Vec::new());
         let rounds = std::cell::Cell::new(0);
         run(node, &mut disk, |_| rounds.replace(rounds.get() + 1) > 40);
     };
-    let first = [ClientRequest::Register { tag: 1 }, put(1, "a", "1"), put(2, "b", "2"), change(&node, 5)];
-    for request in first.into_iter().chain([ClientRequest::Snapshot { tag: 1, above: Index(4) }]) {
+    let first = [ClientRequest::new(1, Body::Register), put(1, "a", "1"), put(2, "b", "2"), change(&node, 5)];
+    for request in first.into_iter().chain([ClientRequest::new(1, Admin::Snapshot { above: Index(4) })]) {
         ask(&mut node, request);
     }
     for request in [put(3, "c", "3"), change(&node, 7), put(4, "a", "4")] {

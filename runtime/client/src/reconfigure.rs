@@ -6,7 +6,7 @@ use iosdb_core::{
     configuration::Change,
     ids::{ClusterId, NodeId},
     membership::{Edit, EditError, Roster},
-    message::{ClientRequest, ClientResponse},
+    message::{Admin, ClientRequest, ClientResponse},
     time::{Span, Time},
 };
 use iosdb_net::clock::Clock;
@@ -100,7 +100,7 @@ impl Operator {
     }
 
     fn roster_at(&self, endpoint: &str) -> Result<Roster, String> {
-        match ask_member(self.cluster, endpoint, &ClientRequest::Roster { tag: 0 }, ROSTER_WITHIN) {
+        match ask_member(self.cluster, endpoint, &ClientRequest::new(0, Admin::Roster), ROSTER_WITHIN) {
             Ok(ClientResponse::Roster { roster, .. }) => Ok(*roster),
             Ok(_) => Err("it gave an unexpected answer".to_owned()),
             Err(error) => Err(io::Error::from(error).to_string()),
@@ -153,7 +153,8 @@ impl Operator {
         if !change.draft.members.contains(&roster.node) {
             return Err(self.hand_over(roster, &change.draft.members));
         }
-        match self.ask_leader(&ClientRequest::ChangeMembers { tag: 0, change: Box::new(change.clone()), force }) {
+        match self.ask_leader(&ClientRequest::new(0, Admin::ChangeMembers { change: Box::new(change.clone()), force }))
+        {
             Ok(ClientResponse::Refused { refusal, .. }) => Err(refusal.to_string()),
             Err(AskError::NotDelivered(error)) => Err(format!("{} cannot be reached: {error}", roster.node)),
             Ok(_) | Err(AskError::NoAnswer(_)) => Ok(()),
@@ -167,7 +168,7 @@ impl Operator {
         let Some((_, to)) = heard.min() else {
             return format!("{} leads, and none of the members that stay answers it", roster.node);
         };
-        match self.ask_leader(&ClientRequest::Transfer { tag: 0, to: Some(to) }) {
+        match self.ask_leader(&ClientRequest::new(0, Admin::Transfer { to: Some(to) })) {
             Ok(ClientResponse::Refused { refusal, .. }) => format!("{} leads, and {refusal}", roster.node),
             _ => format!("{} has handed over to {to}, and no time was left", roster.node),
         }

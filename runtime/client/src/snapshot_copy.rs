@@ -5,7 +5,7 @@ use bytes::Bytes;
 use iosdb_core::{
     ids::{ClusterId, Index},
     journal::checksum,
-    message::{ClientRequest, ClientResponse, DurableSnapshot, Refusal},
+    message::{Admin, ClientRequest, ClientResponse, DurableSnapshot, Refusal},
     time::Span,
 };
 use iosdb_net::names::Address;
@@ -37,7 +37,7 @@ impl SnapshotCopy {
         let mut connection = Connection::to_member(cluster, &address.into(), patience)?;
         let mut progress = None;
         loop {
-            match connection.ask(&ClientRequest::Snapshot { tag: 0, above })? {
+            match connection.ask(&ClientRequest::new(0, Admin::Snapshot { above }))? {
                 ClientResponse::Snapshot { snapshot: Some(snapshot), .. } => {
                     return Ok(Self { connection, patience, snapshot: *snapshot, next: 0, checksum: 0 });
                 }
@@ -64,7 +64,7 @@ impl SnapshotCopy {
         }
         self.connection.extend(self.patience);
         loop {
-            match self.connection.ask(&ClientRequest::SnapshotBlock { tag: 0, seal, number: self.next })? {
+            match self.connection.ask(&ClientRequest::new(0, Admin::SnapshotBlock { seal, number: self.next }))? {
                 ClientResponse::SnapshotBlock { payload, .. } if payload.len() == seal.bytes_of(self.next) => {
                     self.checksum = checksum(self.checksum, &payload);
                     self.next += 1;

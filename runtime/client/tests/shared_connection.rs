@@ -5,7 +5,7 @@ use iosdb_client::driver::{Driver, DriverOptions};
 use iosdb_core::{
     client::{ClientOptions, Outcome},
     ids::{ClusterId, Index, NodeId, Revision, SessionId},
-    message::{ANNOUNCEMENT, ClientRequest, ClientResponse, ClusterFacts, Refusal, RequestKey},
+    message::{ANNOUNCEMENT, Body, ClientRequest, ClientResponse, ClusterFacts, Refusal, RequestKey},
     service::Access,
     time::Span,
     wire::{Encoder, FrameReader, SmallPayloads},
@@ -61,15 +61,15 @@ impl Node {
 impl Peer {
     fn take(&mut self, request: ClientRequest) {
         match request {
-            ClientRequest::Members { tag } => {
+            ClientRequest { tag, body: Body::Members, .. } => {
                 let cluster = Some(ClusterFacts { id: self.cluster, members: 1, quorum: 1 });
                 self.send(&ClientResponse::Members { tag, node: NodeId(0), cluster, members: BTreeMap::new() });
             }
-            ClientRequest::Register { tag } => {
+            ClientRequest { tag, body: Body::Register, .. } => {
                 let session = SessionId { index: Index(tag), position: 0 };
                 self.send(&ClientResponse::Registered { tag, session, ttl: Span::secs(60) });
             }
-            ClientRequest::Write { session, .. } => self.writes.push((session, request)),
+            ClientRequest { body: Body::Write { session, .. }, .. } => self.writes.push((session, request)),
             _ => {}
         }
     }
@@ -82,7 +82,9 @@ impl Peer {
     /// Answers the first pending write of this session.
     fn answer(&mut self, of: SessionId) {
         let index = self.writes.iter().position(|(session, _)| *session == of).expect("it has come");
-        let (session, ClientRequest::Write { sequence, .. }) = self.writes.remove(index) else { unreachable!() };
+        let (session, ClientRequest { body: Body::Write { sequence, .. }, .. }) = self.writes.remove(index) else {
+            unreachable!()
+        };
         self.send(&ClientResponse::Written { session, sequence, revision: Revision(1), payload: Bytes::new() });
     }
 }
@@ -127,7 +129,9 @@ fn a_lane_ignores_messages_from_a_connection_that_it_has_left() {
 
     // This refusal belongs to the attempt that was lost on the old connection. If it were taken as an answer to the
     // current attempt, the operation would end.
-    let (session, ClientRequest::Write { sequence, .. }) = node.peers[1].writes[0].clone() else { unreachable!() };
+    let (session, ClientRequest { body: Body::Write { sequence, .. }, .. }) = node.peers[1].writes[0].clone() else {
+        unreachable!()
+    };
     let (request, refusal) = (RequestKey::Write(session, sequence), Refusal::Invalid("made up".to_owned()));
     node.peers[0].send(&ClientResponse::Refused { request, refusal });
     for _ in 0..20 {

@@ -6,7 +6,7 @@ use iosdb_core::{
     histogram::Latencies,
     ids::{ClusterId, Incarnation, Index, NodeId, Revision, View},
     interface::Note,
-    message::{ClientRequest, Filled, Host, Report, Role, Status, Storage},
+    message::{Body, ClientRequest, Filled, Host, ReadMode, Report, Role, Status, Storage},
     options::Options,
 };
 use mio::{Events, Poll, Waker};
@@ -373,7 +373,12 @@ fn a_follower_passes_commands_to_its_node() {
     let mut side = side(status(|_| ()));
     let mut socket = side.connect();
     socket.write_all(b"GET /keys/A HTTP/1.1\r\nHost: h\r\n\r\n").unwrap();
-    let reads = |input: &Input| matches!(input, Input::Client { request: ClientRequest::Read { .. }, .. });
+    let reads = |input: &Input| {
+        matches!(
+            input,
+            Input::Client { request: ClientRequest { body: Body::Read { mode: ReadMode::Leader, .. }, .. }, .. }
+        )
+    };
     for _ in 0..PATIENCE {
         if side.node.iter().any(reads) {
             return;

@@ -2,9 +2,10 @@
 
 use super::memory_budget::{Held, MemoryBudget};
 use iosdb_core::{
+    caller::Caller,
     ids::ConnectionId,
     interface::Input,
-    message::{ANNOUNCEMENT, ClientRequest, ClientResponse, Refusal, RequestKey},
+    message::{ANNOUNCEMENT, Admin, Body, ClientRequest, ClientResponse, Refusal, RequestKey},
     time::Time,
     wire::{Encoder, FrameReader},
 };
@@ -34,6 +35,7 @@ pub(super) enum Stage {
 pub(super) struct Connection {
     pub(super) pipe: Pipe,
     reader: FrameReader<ClientRequest>,
+    caller: Caller,
     pub(super) stage: Stage,
     /// When the last request was read or the last answer queued.
     pub(super) active_at: Time,
@@ -53,6 +55,7 @@ pub(super) struct Connection {
 impl Connection {
     pub(super) fn new(socket: TcpStream, stage: Stage, now: Time) -> Self {
         Self {
+            caller: socket.peer_addr().map(Caller::at).unwrap_or_default(),
             pipe: Pipe::new(socket),
             reader: FrameReader::default(),
             stage,
@@ -92,12 +95,13 @@ impl Connection {
         inputs: &mut VecDeque<Input>,
     ) -> Result<(), Lost> {
         let before = inputs.len();
-        let Self { pipe, reader, stage, .. } = self;
+        let Self { pipe, reader, caller, stage, .. } = self;
         let mut refused = Vec::new();
         let connection = ConnectionId(number);
         let result = pipe.read_share(ahead, *share, &mut read_buffer.scratch, |mut bytes| {
             *share = share.saturating_sub(bytes.len());
-            while let Some(request) = reader.read(&mut bytes, &mut read_buffer.payloads)? {
+            while let Some(mut request) = reader.read(&mut bytes, &mut read_buffer.payloads)? {
+                request.set_caller(caller);
                 match stage {
                     Stage::Surplus if !is_always_answered(&request) => refused.push(request.key()),
                     _ => inputs.push_back(Input::Client { connection, request }),
@@ -139,6 +143,8 @@ impl Connection {
 /// Requests that are answered even above the limit on connections: a client uses them to find another member, and an
 /// operator to see what is wrong. The refusal of an inquiry would pass for that of a later attempt.
 fn is_always_answered(request: &ClientRequest) -> bool {
-    use ClientRequest::{Hello, Inquire, Members, Report, Status};
-    matches!(request, Hello { .. } | Members { .. } | Status { .. } | Report { .. } | Inquire { .. })
+    matches!(
+        request.body,
+        Body::Hello | Body::Members | Body::Inquire { .. } | Body::Admin(Admin::Status | Admin::Report)
+    )
 }

@@ -96,7 +96,7 @@ oracles! {
     Memory = "memory",
     /// No node stops itself, refuses to open or fails an assertion unless a fault justifies it.
     Health = "health",
-    /// A message is unchanged after encoding and decoding.
+    /// A message is unchanged after encoding and decoding, and a write keeps its caller.
     Encoding = "encoding",
     /// The same scenario produces the same run.
     Determinism = "determinism",

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use iosdb_core::{
-    message::ClientRequest,
+    message::{Body, ClientRequest, ReadMode},
     wire::{Encoder, Framed},
 };
 use iosdb_store::{Operation, request::encode};
@@ -83,7 +83,7 @@ pub struct AbusiveClients {
 impl AbusiveClients {
     /// Connects to a member. All idle connections are open when this returns.
     pub fn connect(targets: Targets, size: ClientCounts) -> io::Result<Self> {
-        let hello = frame(&ClientRequest::Hello { tag: 0 });
+        let hello = frame(&ClientRequest::new(0, Body::Hello));
         let idle = (0..size.idle).map(|_| {
             let mut socket = connect(targets.client)?;
             socket.set_read_timeout(Some(CONNECT_TIMEOUT))?;
@@ -127,7 +127,10 @@ impl ActiveClients {
     fn new(targets: Targets, size: ClientCounts) -> Self {
         let noise = (0..GARBAGE_SIZE as u32).map(|i| (i.wrapping_mul(2_654_435_761) >> 13) as u8).collect();
         // Besides random bytes: the beginning of a large request, repeated braces, and another protocol.
-        let mut large = frame(&ClientRequest::Read { tag: 0, payload: Bytes::from(vec![0; 1 << 20]) });
+        let mut large = frame(&ClientRequest::new(
+            0,
+            Body::Read { mode: ReadMode::Leader, payload: Bytes::from(vec![0; 1 << 20]) },
+        ));
         large.truncate(GARBAGE_SIZE);
         let http = b"GET / HTTP/1.1\r\nHost: ios\r\n\r\n".to_vec();
         let payload = encode(&[Operation::get(LARGE_KEY)]).expect("it is short");
@@ -136,7 +139,8 @@ impl ActiveClients {
             sockets: (0..size.garbage + size.deaf + size.etcd).map(|_| None).collect(),
             size,
             payloads: [noise, large, vec![b'{'; GARBAGE_SIZE], http],
-            read_requests: frame(&ClientRequest::Read { tag: 0, payload }).repeat(READS_PER_BURST),
+            read_requests: frame(&ClientRequest::new(0, Body::Read { mode: ReadMode::Leader, payload }))
+                .repeat(READS_PER_BURST),
             range_request: range_request(),
             observed: Observed::default(),
         }

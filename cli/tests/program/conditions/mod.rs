@@ -312,8 +312,14 @@ fn clients_beyond_the_limits() {
     cluster.ios(&["put", "a", &"v".repeat(100_000)]);
     let mut encoder = iosdb_core::wire::Encoder::default();
     let mut frame = |request| encoder.encode(&request).unwrap().concat();
-    let hello = frame(iosdb_core::message::ClientRequest::Hello { tag: 0 });
-    let read = frame(iosdb_core::message::ClientRequest::Read { tag: 1, payload: vec![0; 1 << 20].into() });
+    let hello = frame(iosdb_core::message::ClientRequest::new(0, iosdb_core::message::Body::Hello));
+    let read = frame(iosdb_core::message::ClientRequest::new(
+        1,
+        iosdb_core::message::Body::Read {
+            mode: iosdb_core::message::ReadMode::Leader,
+            payload: vec![0; 1 << 20].into(),
+        },
+    ));
     let open = |bytes: &[u8]| {
         let mut socket = connect(cluster.client_address(0));
         // The member may close the connection meanwhile.

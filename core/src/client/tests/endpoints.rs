@@ -123,7 +123,11 @@ fn one_endpoint_is_enough_to_find_the_leader_and_its_successor() {
     let mut rig = Rig::new(1);
     let all = [(0, "a0"), (1, "far1"), (2, "far2")];
     rig.write(1).tell(&all).up(0);
-    let tag = rig.last(0, |request| if let ClientRequest::Register { tag } = request { Some(*tag) } else { None });
+    let tag =
+        rig.last(
+            0,
+            |request| if let ClientRequest { tag, body: Body::Register, .. } = request { Some(*tag) } else { None },
+        );
     rig.refuse(0, RequestKey::Tag(tag), leader_is(2)).up(2).registered(2, 1);
     rig.written(2, 1, 1).read(2).down(2).wake();
     rig.check(expect![[r#"
@@ -411,7 +415,10 @@ fn after_enough_failed_attempts_one_election_is_suggested() {
     assert!(rig.script.ends_with(last), "{}", rig.script);
     // The answer to the suggestion settles nothing, and the other write fails too, without another suggestion.
     let connection =
-        rig.last(0, |request| if let ClientRequest::Suggest { tag } = request { Some(*tag) } else { None });
+        rig.last(
+            0,
+            |request| if let ClientRequest { tag, body: Body::Suggest, .. } = request { Some(*tag) } else { None },
+        );
     rig.script.clear();
     rig.receive(0, "done", ClientResponse::Done { tag: connection });
     assert_eq!(rig.script, "> e0 says done\n");

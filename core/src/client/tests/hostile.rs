@@ -135,7 +135,7 @@ impl World {
                 ClientOutput::Disconnect { endpoint } => self.cut(endpoint.0),
                 ClientOutput::Send { endpoint, request } => {
                     let connection = self.connections.get_mut(&endpoint.0).expect("requests need an open connection");
-                    let asks_who = matches!(request, ClientRequest::Members { .. });
+                    let asks_who = matches!(request, ClientRequest { body: Body::Members, .. });
                     assert!(asks_who || !connection.foreign, "a foreign member is sent {request:?}");
                     connection.requests.push_back(request);
                 }
@@ -169,6 +169,7 @@ impl World {
         self.step(ClientInput::Submit {
             operation: OperationId(number),
             ask: access.into(),
+            caller: Default::default(),
             payload,
             deadline,
             is_urgent: false,
@@ -234,16 +235,16 @@ impl World {
     }
 
     fn serve(&mut self, endpoint: usize, life: u64, request: ClientRequest) {
-        if let ClientRequest::Suggest { tag } = request {
+        if let ClientRequest { tag, body: Body::Suggest, .. } = request {
             self.answer(endpoint, life, ClientResponse::Done { tag });
             return;
         }
-        if let ClientRequest::Inquire { request } = request {
+        if let ClientRequest { body: Body::Inquire { request }, .. } = request {
             let is_pending = self.log.iter().any(|pending| pending.request.key() == request);
             self.answer(endpoint, life, ClientResponse::Progress { request, is_pending });
             return;
         }
-        if let ClientRequest::Members { tag } = request {
+        if let ClientRequest { tag, body: Body::Members, .. } = request {
             let told = if self.chance(3) { 1 } else { NODES };
             let members = addresses(told).into_iter().enumerate();
             let members = members.map(|(node, address)| (NodeId(node as u8), address)).collect();
@@ -294,10 +295,8 @@ impl World {
     fn execute(&mut self) {
         let now = self.now;
         for pending in self.stray.extract_if(.., |pending| pending.at <= now).collect::<Vec<_>>() {
-            let is_answered_at_once = matches!(
-                pending.request,
-                ClientRequest::Members { .. } | ClientRequest::Suggest { .. } | ClientRequest::Inquire { .. }
-            );
+            let is_answered_at_once =
+                matches!(pending.request.body, Body::Members | Body::Suggest | Body::Inquire { .. });
             if self.places[pending.endpoint] == self.leader && !is_answered_at_once {
                 self.log.push(pending);
             }
@@ -312,14 +311,15 @@ impl World {
         let now = self.now;
         self.sessions.retain(|_, session| now.since(session.seen) < TTL);
         let refused = |refusal| ClientResponse::Refused { request: request.key(), refusal };
-        match request {
-            ClientRequest::Register { tag } => {
+        let tag = &request.tag;
+        match &request.body {
+            Body::Register => {
                 self.revision += 1;
                 let session = SessionId { index: Index(self.revision), position: 0 };
                 self.sessions.insert(session, Replicated { seen: now, ..Replicated::default() });
                 ClientResponse::Registered { tag: *tag, session, ttl: TTL }
             }
-            ClientRequest::Write { session: id, sequence, acked, payload, .. } => {
+            Body::Write { session: id, sequence, acked, payload, .. } => {
                 let Some(session) = self.sessions.get_mut(id) else { return refused(Refusal::Expired) };
                 session.seen = now;
                 session.mark = session.mark.max(acked.0);
@@ -335,33 +335,17 @@ impl World {
                 assert!(session.replies.len() <= 64, "the table keeps more replies than the window allows");
                 ClientResponse::Written { session: *id, sequence: *sequence, revision, payload: payload.clone() }
             }
-            ClientRequest::KeepAlive { tag, session } => match self.sessions.get_mut(session) {
+            Body::KeepAlive { session } => match self.sessions.get_mut(session) {
                 Some(session) => {
                     session.seen = now;
                     ClientResponse::Done { tag: *tag }
                 }
                 None => refused(Refusal::Expired),
             },
-            ClientRequest::Read { tag, payload }
-            | ClientRequest::ParticipantRead { tag, payload }
-            | ClientRequest::StaleRead { tag, payload } => {
+            Body::Read { payload, .. } => {
                 ClientResponse::Read { tag: *tag, revision: Revision(self.revision), payload: payload.clone() }
             }
-            ClientRequest::Hello { .. }
-            | ClientRequest::Close { .. }
-            | ClientRequest::Status { .. }
-            | ClientRequest::Suggest { .. }
-            | ClientRequest::Report { .. }
-            | ClientRequest::Transfer { .. }
-            | ClientRequest::Roster { .. }
-            | ClientRequest::ChangeMembers { .. }
-            | ClientRequest::Watch { .. }
-            | ClientRequest::WatchCredit { .. }
-            | ClientRequest::Unwatch { .. }
-            | ClientRequest::Snapshot { .. }
-            | ClientRequest::SnapshotBlock { .. }
-            | ClientRequest::Inquire { .. }
-            | ClientRequest::Members { .. } => unreachable!("answered at once, or never asked here"),
+            _ => unreachable!("answered at once, or never asked here"),
         }
     }
 }

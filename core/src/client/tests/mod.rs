@@ -11,7 +11,7 @@ mod watches;
 use super::{links::State, *};
 use crate::{
     ids::{ClusterId, Index, NodeId, Revision, Sequence, SessionId},
-    message::{ClientRequest, ClientResponse, ClusterFacts, ReadMode, RequestKey},
+    message::{Body, ClientRequest, ClientResponse, ClusterFacts, ReadMode, RequestKey},
     service::Access,
 };
 use alloc::{
@@ -85,7 +85,17 @@ impl Rig {
         let said = format!("submit o{operation} {access:?}");
         let payload = Bytes::from(format!("p{operation}"));
         let (operation, deadline) = (OperationId(operation), self.now + deadline);
-        self.step(&said, ClientInput::Submit { operation, ask: access.into(), payload, deadline, is_urgent: false })
+        self.step(
+            &said,
+            ClientInput::Submit {
+                operation,
+                ask: access.into(),
+                caller: Default::default(),
+                payload,
+                deadline,
+                is_urgent: false,
+            },
+        )
     }
 
     fn write(&mut self, operation: u64) -> &mut Self {
@@ -99,7 +109,14 @@ impl Rig {
     fn read_as(&mut self, operation: u64, mode: ReadMode) -> &mut Self {
         let payload = Bytes::from(format!("p{operation}"));
         let (operation, deadline) = (OperationId(operation), self.now + Span::secs(10));
-        let input = ClientInput::Submit { operation, ask: Ask::Read(mode), payload, deadline, is_urgent: false };
+        let input = ClientInput::Submit {
+            operation,
+            ask: Ask::Read(mode),
+            caller: Default::default(),
+            payload,
+            deadline,
+            is_urgent: false,
+        };
         self.step(&format!("submit {operation} {mode} read"), input)
     }
 
@@ -159,11 +176,7 @@ impl Rig {
 
     fn read_tag(&self, endpoint: usize, operation: u64) -> u64 {
         self.last(endpoint, |request| match request {
-            ClientRequest::Read { tag, payload }
-            | ClientRequest::ParticipantRead { tag, payload }
-            | ClientRequest::StaleRead { tag, payload }
-                if *payload == format!("p{operation}") =>
-            {
+            ClientRequest { tag, body: Body::Read { payload, .. }, .. } if *payload == format!("p{operation}") => {
                 Some(*tag)
             }
             _ => None,
@@ -184,7 +197,7 @@ impl Rig {
         members: Vec<(u8, String)>,
     ) -> &mut Self {
         let tag = self.last(endpoint, |request| match request {
-            ClientRequest::Members { tag } => Some(*tag),
+            ClientRequest { tag, body: Body::Members, .. } => Some(*tag),
             _ => None,
         });
         let of = match cluster {
@@ -198,7 +211,7 @@ impl Rig {
 
     fn registered(&mut self, endpoint: usize, session: u64) -> &mut Self {
         let tag = self.last(endpoint, |request| match request {
-            ClientRequest::Register { tag } => Some(*tag),
+            ClientRequest { tag, body: Body::Register, .. } => Some(*tag),
             _ => None,
         });
         let response = ClientResponse::Registered { tag, session: id(session), ttl: TTL };
@@ -207,9 +220,9 @@ impl Rig {
 
     fn session_request_tag(&self, endpoint: usize) -> u64 {
         self.last(endpoint, |request| match request {
-            ClientRequest::Register { tag }
-            | ClientRequest::KeepAlive { tag, .. }
-            | ClientRequest::Close { tag, .. } => Some(*tag),
+            ClientRequest { tag, body: Body::Register, .. }
+            | ClientRequest { tag, body: Body::KeepAlive { .. }, .. }
+            | ClientRequest { tag, body: Body::Close { .. }, .. } => Some(*tag),
             _ => None,
         })
     }
@@ -311,11 +324,11 @@ impl Rig {
 }
 
 fn is_question(request: &ClientRequest) -> bool {
-    matches!(request, ClientRequest::Members { .. })
+    matches!(request, ClientRequest { body: Body::Members, .. })
 }
 
 fn is_inquiry(request: &ClientRequest) -> bool {
-    matches!(request, ClientRequest::Inquire { .. })
+    matches!(request, ClientRequest { body: Body::Inquire { .. }, .. })
 }
 
 fn owned(members: &[(u8, &str)]) -> Vec<(u8, String)> {
@@ -331,36 +344,32 @@ fn text(output: &ClientOutput) -> String {
     match output {
         ClientOutput::Connect { endpoint } => format!("connect {endpoint}"),
         ClientOutput::Disconnect { endpoint } => format!("disconnect {endpoint}"),
-        ClientOutput::Send { endpoint, request } => match request {
-            ClientRequest::Hello { tag } => format!("{endpoint} <- hello ({tag})"),
-            ClientRequest::Register { tag } => format!("{endpoint} <- register ({tag})"),
-            ClientRequest::Write { session, sequence, acked, payload, .. } => {
+        ClientOutput::Send { endpoint, request: ClientRequest { tag, body, .. } } => match body {
+            Body::Hello => format!("{endpoint} <- hello ({tag})"),
+            Body::Register => format!("{endpoint} <- register ({tag})"),
+            Body::Write { session, sequence, acked, payload, .. } => {
                 format!("{endpoint} <- write {session} #{sequence} acked {acked}: {}", quoted(payload))
             }
-            ClientRequest::Read { tag, payload } => format!("{endpoint} <- read ({tag}): {}", quoted(payload)),
-            ClientRequest::ParticipantRead { tag, payload } => {
+            Body::Read { mode: ReadMode::Leader, payload } => {
+                format!("{endpoint} <- read ({tag}): {}", quoted(payload))
+            }
+            Body::Read { mode: ReadMode::Participant, payload } => {
                 format!("{endpoint} <- participant read ({tag}): {}", quoted(payload))
             }
-            ClientRequest::StaleRead { tag, payload } => {
+            Body::Read { mode: ReadMode::Stale, payload } => {
                 format!("{endpoint} <- stale read ({tag}): {}", quoted(payload))
             }
-            ClientRequest::KeepAlive { tag, session } => format!("{endpoint} <- keep alive {session} ({tag})"),
-            ClientRequest::Close { tag, session } => format!("{endpoint} <- close {session} ({tag})"),
-            ClientRequest::Status { tag } => format!("{endpoint} <- status ({tag})"),
-            ClientRequest::Members { tag } => format!("{endpoint} <- members ({tag})"),
-            ClientRequest::Report { tag } => format!("{endpoint} <- report ({tag})"),
-            ClientRequest::Transfer { tag, .. } => format!("{endpoint} <- transfer ({tag})"),
-            ClientRequest::Suggest { tag } => format!("{endpoint} <- suggest ({tag})"),
-            ClientRequest::Watch { tag, from, credit, payload } => {
+            Body::KeepAlive { session } => format!("{endpoint} <- keep alive {session} ({tag})"),
+            Body::Close { session } => format!("{endpoint} <- close {session} ({tag})"),
+            Body::Members => format!("{endpoint} <- members ({tag})"),
+            Body::Suggest => format!("{endpoint} <- suggest ({tag})"),
+            Body::Watch { from, credit, payload } => {
                 format!("{endpoint} <- watch ({tag}) from {from}, credit {credit}: {}", quoted(payload))
             }
-            ClientRequest::WatchCredit { tag, credit } => format!("{endpoint} <- credit ({tag}) {credit}"),
-            ClientRequest::Inquire { request } => format!("{endpoint} <- inquire {request}"),
-            ClientRequest::Unwatch { tag } => format!("{endpoint} <- unwatch ({tag})"),
-            ClientRequest::Snapshot { .. }
-            | ClientRequest::SnapshotBlock { .. }
-            | ClientRequest::Roster { .. }
-            | ClientRequest::ChangeMembers { .. } => unreachable!("only operators ask for that"),
+            Body::WatchCredit { credit } => format!("{endpoint} <- credit ({tag}) {credit}"),
+            Body::Inquire { request } => format!("{endpoint} <- inquire {request}"),
+            Body::Unwatch => format!("{endpoint} <- unwatch ({tag})"),
+            Body::Admin(_) => unreachable!("only operators ask for that"),
         },
         ClientOutput::Learned { endpoint, address } => format!("{endpoint} is at {address}"),
         ClientOutput::Complete { operation, outcome } => match outcome {

@@ -61,7 +61,9 @@ fn a_write_carries_its_remaining_time_and_returns_after_the_hint() {
     rig.in_session().refuse_write(0, 1, BUSY).tick();
     let waited = rig.now.since(Time::ZERO);
     assert!((Span::millis(400)..Span::millis(820)).contains(&waited), "{waited}");
-    let Some((EndpointId(0), ClientRequest::Write { timeout, .. })) = rig.sent.last() else { panic!("{}", rig.script) };
+    let Some((EndpointId(0), ClientRequest { body: Body::Write { timeout, .. }, .. })) = rig.sent.last() else {
+        panic!("{}", rig.script)
+    };
     assert_eq!(*timeout + waited, Span::secs(10));
 }
 
@@ -91,11 +93,11 @@ fn retries_stay_within_their_budget_and_keep_the_session_and_the_leader() {
             rig.tick();
         }
         match rig.sent[answered].clone() {
-            (EndpointId(0), ClientRequest::Write { sequence, .. }) => {
+            (EndpointId(0), ClientRequest { body: Body::Write { sequence, .. }, .. }) => {
                 writes += 1;
                 rig.refuse_write(0, sequence.0, BUSY);
             }
-            (EndpointId(0), ClientRequest::KeepAlive { .. }) => {
+            (EndpointId(0), ClientRequest { body: Body::KeepAlive { .. }, .. }) => {
                 keep_alives += 1;
                 rig.done(0);
             }
@@ -138,7 +140,14 @@ fn a_refresh_overtakes_the_writes_of_its_own_client() {
         let (operation, payload) = (OperationId(operation), payload.clone());
         rig.step(
             "refresh",
-            ClientInput::Submit { operation, ask: Ask::Write, payload, deadline: Time::NEVER, is_urgent: true },
+            ClientInput::Submit {
+                operation,
+                ask: Ask::Write,
+                caller: Default::default(),
+                payload,
+                deadline: Time::NEVER,
+                is_urgent: true,
+            },
         );
     };
     let mut rig = Rig::with(1, ClientOptions { operations_max: 100, ..ClientOptions::default() });
@@ -147,6 +156,8 @@ fn a_refresh_overtakes_the_writes_of_its_own_client() {
     (2..200).for_each(|operation| _ = rig.write(operation));
     assert!(rig.script.contains("o102 not done"), "the client is full");
     refresh(&mut rig, 200);
-    let Some((_, ClientRequest::Write { sequence, payload: sent, .. })) = rig.sent.last() else { panic!("no write") };
+    let Some((_, ClientRequest { body: Body::Write { sequence, payload: sent, .. }, .. })) = rig.sent.last() else {
+        panic!("no write")
+    };
     assert_eq!((*sequence, sent), (Sequence(2 + 56 + 1), &payload));
 }

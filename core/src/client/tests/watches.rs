@@ -22,7 +22,9 @@ impl Rig {
 
     fn watch_tag(&self, endpoint: usize, watch: u64) -> u64 {
         self.last(endpoint, |request| match request {
-            ClientRequest::Watch { tag, payload, .. } if *payload == format!("k{watch}") => Some(*tag),
+            ClientRequest { tag, body: Body::Watch { payload, .. }, .. } if *payload == format!("k{watch}") => {
+                Some(*tag)
+            }
             _ => None,
         })
     }

@@ -19,6 +19,7 @@
 mod index;
 
 use crate::{
+    caller::Caller,
     ids::{ConnectionId, Index, Revision},
     interface::Output,
     message::{ClientResponse, Refusal, RequestKey},
@@ -80,6 +81,7 @@ pub(super) struct Watches {
 
 #[derive(Clone, Debug)]
 struct Watch {
+    caller: Caller,
     request: Bytes,
     keys: KeyRange,
     /// Every event before this revision was sent. In step, it may lag behind the current revision.
@@ -140,6 +142,7 @@ impl Watches {
         &mut self,
         service: &S,
         id: Id,
+        caller: Caller,
         request: &Bytes,
         from: Revision,
         credit: u32,
@@ -151,6 +154,7 @@ impl Watches {
         // A copy, because a watch may last for long and must not keep the whole receive buffer alive.
         let request = Bytes::copy_from_slice(request);
         let watch = Watch {
+            caller,
             request,
             keys,
             next: from,
@@ -283,6 +287,10 @@ impl Watches {
             watch.is_queued = false;
             if self.slow.contains(&id.0) {
                 // It is queued again once the client's buffer has drained.
+                continue;
+            }
+            if let Err(objection) = service.authorize_watch(watch.caller.borrowed(), &watch.request) {
+                self.refuse(id, objection.into(), out);
                 continue;
             }
             if watch.is_behind && watch.next < service.oldest() {

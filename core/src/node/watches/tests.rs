@@ -142,7 +142,7 @@ impl World {
         let id = (ConnectionId(tag % 3), tag);
         let request = Bytes::from(vec![first[0], last[0]]);
         let credit = self.draw(2000) as u32;
-        self.watches.add(&self.service, id, &request, from, credit).unwrap();
+        self.watches.add(&self.service, id, Caller::ANONYMOUS, &request, from, credit).unwrap();
         let is_slow = self.clients.iter().any(|(other, client)| other.0 == id.0 && client.is_slow);
         self.clients.insert(id, Client { keys: (first, last), next: from, is_slow });
     }
@@ -253,7 +253,10 @@ fn equal_watches_share_the_bytes_of_their_events() {
     let mut world = World::new(1);
     let request = ALL;
     for tag in 0..3 {
-        world.watches.add(&world.service, (ConnectionId(tag), 0), &request, Revision(1), 1000).unwrap();
+        world
+            .watches
+            .add(&world.service, (ConnectionId(tag), 0), Caller::ANONYMOUS, &request, Revision(1), 1000)
+            .unwrap();
     }
     world.write();
     world.watches.see_changes(&world.service);
@@ -285,7 +288,7 @@ fn watches_end_when_no_leader_is_known_for_an_election_timeout() {
 fn a_revision_that_fits_into_no_response_ends_its_watches() {
     let mut world = World::new(1);
     let request = ALL;
-    world.watches.add(&world.service, (ConnectionId(1), 7), &request, Revision(1), 1000).unwrap();
+    world.watches.add(&world.service, (ConnectionId(1), 7), Caller::ANONYMOUS, &request, Revision(1), 1000).unwrap();
     world.service.write((0..32).map(|key| (vec![key], vec![0; 1 << 20])));
     world.watches.see_changes(&world.service);
     let mut out = Vec::new();
@@ -303,7 +306,7 @@ fn a_compaction_tells_clients_their_progress() {
     let request = Bytes::from_static(b"xy");
     (0..20).for_each(|_| world.write());
     let from = world.service.revision().next();
-    world.watches.add(&world.service, (ConnectionId(1), 7), &request, from, 1000).unwrap();
+    world.watches.add(&world.service, (ConnectionId(1), 7), Caller::ANONYMOUS, &request, from, 1000).unwrap();
     let mut responses = |world: &mut World, at| {
         out.clear();
         world.watches.see_changes(&world.service);

@@ -46,6 +46,7 @@ use super::{ANTICIPATED_MAX, Access, Applied, Service, capture::Captured, hash_w
 use crate::{
     backup::{DISTANCE, Origin, RestoredLeases},
     batch::{Batch, Command},
+    caller::CallerRef,
     configuration::{Configuration, ConfigurationHistory},
     ids::{Index, Revision, Sequence, SessionId},
     interface::{Note, Output},
@@ -213,11 +214,11 @@ impl<S: Service> Machine<S> {
             self.log_time = self.log_time.max(stamp.time);
         }
         self.sessions.expire(self.log_time, |session| out.push(Output::Note(Note::Expired { session })));
-        self.service.advance(&Applied { index, position: 0, log_time: self.log_time });
+        self.service.advance(&Applied { index, position: 0, log_time: self.log_time, caller: CallerRef::default() });
         let mut replies = BatchReplies::new(batch.len());
         let first = answers.len();
         let mut ahead = batch.commands();
-        for (position, command) in (0..).zip(batch.commands()) {
+        for (position, (caller, command)) in (0..).zip(batch.calls()) {
             if (position as usize).is_multiple_of(ANTICIPATED_MAX) && batch.len() > 1 {
                 let mut next = ahead.by_ref().take(ANTICIPATED_MAX).filter_map(Command::payload);
                 self.service.anticipate(&mut next);
@@ -226,7 +227,7 @@ impl<S: Service> Machine<S> {
             let answer = match command {
                 Command::Register => self.register(SessionId { index: self.origin.session_index(index), position }),
                 Command::Request { session, sequence, acked, payload } => {
-                    let request = Request { index, position, session, sequence, acked, payload };
+                    let request = Request { index, position, caller, session, sequence, acked, payload };
                     self.request(&request, &mut replies, out)
                 }
                 Command::KeepAlive { session } if self.sessions.touch(session, self.log_time) => Answer::Done,
@@ -250,7 +251,7 @@ impl<S: Service> Machine<S> {
     }
 
     fn request(&mut self, request: &Request<'_>, replies: &mut BatchReplies, out: &mut Vec<Output>) -> Answer {
-        let &Request { index, position, session: id, sequence, acked, payload } = request;
+        let &Request { index, position, caller, session: id, sequence, acked, payload } = request;
         let answer = self.sessions.with(id, self.log_time, |session, room| {
             session.acknowledge(acked);
             match session.look_up(sequence) {
@@ -262,7 +263,7 @@ impl<S: Service> Machine<S> {
                 }
                 Lookup::New if replies.bytes.len() >= BATCH_REPLY_BYTES_MAX => Answer::Overloaded,
                 Lookup::New => {
-                    let at = Applied { index, position, log_time: self.log_time };
+                    let at = Applied { index, position, log_time: self.log_time, caller };
                     let reply = replies.append(position, |bytes| self.service.apply(&at, payload, bytes));
                     let revision = self.service.revision();
                     session.keep(sequence, revision, reply, room, |brief| self.service.abridge(reply, brief));
@@ -459,6 +460,7 @@ impl<S: Service> Machine<S> {
 struct Request<'a> {
     index: Index,
     position: u32,
+    caller: CallerRef<'a>,
     session: SessionId,
     sequence: Sequence,
     acked: Sequence,

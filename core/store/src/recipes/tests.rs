@@ -69,7 +69,7 @@ impl Rig {
 
     fn execute(&mut self, request: &[u8]) -> Bytes {
         self.index += 1;
-        let at = Applied { index: Index(self.index), position: 0, log_time: self.now };
+        let at = Applied { index: Index(self.index), position: 0, log_time: self.now, caller: Default::default() };
         self.store.advance(&at);
         let mut reply = Vec::new();
         self.store.apply(&at, request, &mut reply);

@@ -27,7 +27,7 @@ const ENDED_KEYS_MAX: usize = 10_000;
 
 /// A request that is being executed.
 struct Execution<'a> {
-    at: &'a Applied,
+    at: &'a Applied<'a>,
     /// The revision of its changes.
     revision: Revision,
     /// Operations executed so far.

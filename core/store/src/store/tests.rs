@@ -30,7 +30,7 @@ impl Rig {
     /// Applies a request as a batch of its own, and checks what must hold after any request.
     pub fn raw(&mut self, request: &[u8]) -> Vec<u8> {
         self.index += 1;
-        let at = Applied { index: Index(self.index), position: 0, log_time: self.log_time };
+        let at = Applied { index: Index(self.index), position: 0, log_time: self.log_time, caller: Default::default() };
         self.store.advance(&at);
         let before = self.store.clone();
         let mut reply = b"earlier".to_vec();
@@ -309,7 +309,7 @@ fn a_reply_is_bounded_and_a_long_range_is_read_to_its_end_in_one_state() {
     assert_eq!(show(&rig.run(&[put(b"z", b""), ALL])), TOO_LARGE);
     assert_eq!(rig.store.get(b"z"), None);
     for key in 0..=read::VISITED_MAX as u32 {
-        let at = Applied { index: Index(rig.index), position: key, log_time: Time::ZERO };
+        let at = Applied { index: Index(rig.index), position: key, log_time: Time::ZERO, caller: Default::default() };
         rig.store.apply(&at, &encode(&[put(&key.to_be_bytes(), b"")]).unwrap(), &mut Vec::new());
     }
     let mut reply = Vec::new();

@@ -28,7 +28,7 @@ impl Terminal {
         if access == Access::Read {
             self.store.query(&request, &mut reply);
         } else {
-            let at = Applied { index: Index(1), position: 0, log_time: Time::ZERO };
+            let at = Applied { index: Index(1), position: 0, log_time: Time::ZERO, caller: Default::default() };
             self.store.apply(&at, &request, &mut reply);
         }
         String::from_utf8(format_reply(&request, &reply).unwrap()).unwrap()
@@ -317,7 +317,7 @@ fn answers_that_are_not_whole_are_errors() {
     let mut store = Store::default();
     let value = alloc::vec![b'v'; 900_000];
     for key in [&b"a\xff"[..], b"b", b"c"] {
-        let at = Applied { index: Index(1), position: 0, log_time: Time::ZERO };
+        let at = Applied { index: Index(1), position: 0, log_time: Time::ZERO, caller: Default::default() };
         store.apply(&at, &encode(&[Operation::put(key, &value)]).unwrap(), &mut Vec::new());
     }
     let ask = |line: &str| {

@@ -250,7 +250,17 @@ impl Driver {
         let lane = self.idle_lane();
         self.lanes[lane].outstanding += 1;
         let is_urgent = iosdb_store::is_refresh(&payload);
-        self.inputs.push(lane, ClientInput::Submit { operation, ask: ask.into(), payload, deadline, is_urgent });
+        self.inputs.push(
+            lane,
+            ClientInput::Submit {
+                operation,
+                ask: ask.into(),
+                caller: Default::default(),
+                payload,
+                deadline,
+                is_urgent,
+            },
+        );
         operation
     }
 

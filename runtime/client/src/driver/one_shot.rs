@@ -6,7 +6,7 @@
 use iosdb_core::{
     client::ClusterChoice,
     ids::ClusterId,
-    message::{ClientRequest, ClientResponse, Report, Status},
+    message::{Admin, Body, ClientRequest, ClientResponse, Report, Status},
     time::{Span, Time},
     wire::{Encoder, FrameError, FrameReader, Kind, SmallPayloads},
 };
@@ -29,7 +29,7 @@ pub const OTHER_CLUSTER: &str = "it belongs to another cluster";
 
 /// Asks a node for its status.
 pub fn ask_status(address: impl Into<Address>, timeout: Span) -> io::Result<Status> {
-    match ask(address, &ClientRequest::Status { tag: 0 }, timeout)? {
+    match ask(address, &ClientRequest::new(0, Admin::Status), timeout)? {
         ClientResponse::Status { status, .. } => Ok(*status),
         ClientResponse::Refused { refusal, .. } => Err(io::Error::other(refusal.to_string())),
         _ => Err(io::Error::other("it did not answer the question")),
@@ -38,7 +38,7 @@ pub fn ask_status(address: impl Into<Address>, timeout: Span) -> io::Result<Stat
 
 /// Asks a node for its status and the facts about its machine.
 pub fn ask_report(address: impl Into<Address>, timeout: Span) -> io::Result<Report> {
-    match ask(address, &ClientRequest::Report { tag: 0 }, timeout)? {
+    match ask(address, &ClientRequest::new(0, Admin::Report), timeout)? {
         ClientResponse::Report { report, .. } => Ok(*report),
         ClientResponse::Refused { refusal, .. } => Err(io::Error::other(refusal.to_string())),
         _ => Err(io::Error::other("it did not answer the question")),
@@ -68,7 +68,7 @@ pub fn find_cluster(addresses: &[String], timeout: Span) -> io::Result<ClusterId
     let (mut choice, mut errors) = (ClusterChoice::new(addresses), Vec::new());
     for address in addresses {
         let left = deadline.since(clock.now()).min(FIND_WITHIN);
-        match ask(address.as_str(), &ClientRequest::Members { tag: 0 }, left) {
+        match ask(address.as_str(), &ClientRequest::new(0, Body::Members), left) {
             Ok(ClientResponse::Members { node, cluster, members, .. }) => choice.hear(address, node, cluster, &members),
             Ok(_) => choice.miss(address),
             Err(error) => {
@@ -95,7 +95,7 @@ impl Connection {
     /// Connects to a node of `cluster`, and to no other.
     pub(crate) fn to_member(cluster: ClusterId, address: &Address, timeout: Span) -> io::Result<Self> {
         let mut connection = Self::begin(address, timeout)?;
-        match connection.ask(&ClientRequest::Members { tag: 0 })? {
+        match connection.ask(&ClientRequest::new(0, Body::Members))? {
             ClientResponse::Members { cluster: Some(its), .. } if its.id == cluster => Ok(connection),
             ClientResponse::Members { cluster: Some(its), .. } => {
                 Err(io::Error::other(format!("{OTHER_CLUSTER}, {}", its.id)))

@@ -6,7 +6,7 @@
 
 use iosdb_core::{
     ids::SessionId,
-    message::{ClientRequest, ClientResponse, RequestKey},
+    message::{Body, ClientRequest, ClientResponse, RequestKey},
 };
 use std::collections::BTreeMap;
 
@@ -25,34 +25,13 @@ impl Routes {
 
     /// Marks a request as sent by `lane`.
     pub fn mark(&mut self, lane: usize, request: &mut ClientRequest) {
-        match request {
-            ClientRequest::Write { session, .. } => {
-                if self.by_lane[lane] != Some(*session) {
-                    self.settle(lane, *session);
-                }
-            }
-            ClientRequest::Inquire { request: RequestKey::Write(..) } => {}
-            ClientRequest::Hello { tag }
-            | ClientRequest::Inquire { request: RequestKey::Tag(tag) }
-            | ClientRequest::Register { tag }
-            | ClientRequest::KeepAlive { tag, .. }
-            | ClientRequest::Close { tag, .. }
-            | ClientRequest::Read { tag, .. }
-            | ClientRequest::Status { tag }
-            | ClientRequest::Members { tag }
-            | ClientRequest::ParticipantRead { tag, .. }
-            | ClientRequest::StaleRead { tag, .. }
-            | ClientRequest::Suggest { tag }
-            | ClientRequest::Report { tag }
-            | ClientRequest::Transfer { tag, .. }
-            | ClientRequest::Watch { tag, .. }
-            | ClientRequest::WatchCredit { tag, .. }
-            | ClientRequest::Unwatch { tag }
-            | ClientRequest::Snapshot { tag, .. }
-            | ClientRequest::SnapshotBlock { tag, .. }
-            | ClientRequest::Roster { tag }
-            | ClientRequest::ChangeMembers { tag, .. } => *tag = *tag * self.lanes + lane as u64,
-        }
+        let tag = match &mut request.body {
+            Body::Write { session, .. } if self.by_lane[lane] != Some(*session) => return self.settle(lane, *session),
+            Body::Write { .. } | Body::Inquire { request: RequestKey::Write(..) } => return,
+            Body::Inquire { request: RequestKey::Tag(tag) } => tag,
+            _ => &mut request.tag,
+        };
+        *tag = *tag * self.lanes + lane as u64;
     }
 
     /// Returns the lane that a response belongs to, and restores the lane's own tag in it.
@@ -109,7 +88,7 @@ mod tests {
 
     fn write(index: u64) -> ClientRequest {
         let (session, sequence, acked) = (session(index), Sequence(1), Sequence(0));
-        ClientRequest::Write { session, sequence, acked, timeout: Span::FOREVER, payload: Bytes::new() }
+        ClientRequest::new(0, Body::Write { session, sequence, acked, timeout: Span::FOREVER, payload: Bytes::new() })
     }
 
     fn written(index: u64) -> ClientResponse {
@@ -123,9 +102,9 @@ mod tests {
         let mut seen = Vec::new();
         for lane in 0..3 {
             for own in [0, 1, 77] {
-                let mut request = ClientRequest::Register { tag: own };
+                let mut request = ClientRequest::new(own, Body::Register);
                 routes.mark(lane, &mut request);
-                let ClientRequest::Register { tag } = request else { unreachable!() };
+                let ClientRequest { tag, body: Body::Register, .. } = request else { unreachable!() };
                 assert!(!seen.contains(&tag), "{tag} is used twice");
                 seen.push(tag);
                 let mut response = ClientResponse::Done { tag };

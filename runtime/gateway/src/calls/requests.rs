@@ -16,7 +16,7 @@ use iosdb_core::{
     client::{Ask, Outcome},
     ids::Revision,
     membership::Edit,
-    message::{ClientRequest, ClientResponse, ReadMode},
+    message::{Body, ClientRequest, ClientResponse, ReadMode},
     time::{Span, Time},
 };
 use iosdb_store::{Transaction, codec::encode_list};
@@ -124,7 +124,7 @@ impl Call {
     /// [`Call::add_credit`].
     pub fn watch(&self, payload: Bytes, from: Revision, credit: u32) -> RequestId {
         let watch = self.begin(|shared, id| {
-            shared.sessions.send(ClientRequest::Watch { tag: id.0, from, credit, payload });
+            shared.sessions.send(ClientRequest::new(id.0, Body::Watch { from, credit, payload }));
         });
         self.inbox.borrow_mut().watches.insert(watch);
         watch
@@ -132,7 +132,7 @@ impl Call {
 
     /// Lets the member send more events, and asks for the progress of a watch.
     pub fn add_credit(&self, watch: RequestId, credit: u32) {
-        self.shared.borrow_mut().sessions.send(ClientRequest::WatchCredit { tag: watch.0, credit });
+        self.shared.borrow_mut().sessions.send(ClientRequest::new(watch.0, Body::WatchCredit { credit }));
     }
 
     pub fn unwatch(&self, watch: RequestId) {

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use iosdb_core::{
     client::Outcome,
     membership::Edit,
-    message::ClientRequest,
+    message::{Body, ClientRequest},
     time::{Span, Time},
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -78,6 +78,6 @@ impl Shared {
 
     pub fn unwatch(&mut self, watch: RequestId) {
         self.owners.remove(&watch);
-        self.sessions.send(ClientRequest::Unwatch { tag: watch.0 });
+        self.sessions.send(ClientRequest::new(watch.0, Body::Unwatch));
     }
 }

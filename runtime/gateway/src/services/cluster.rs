@@ -13,7 +13,7 @@ use crate::{
 use iosdb_core::{
     ids::{NodeId, NodeSet},
     membership::{Addresses, Disk, Edit, Roster},
-    message::{ClientRequest, ClientResponse, Refusal, check_address, is_wildcard},
+    message::{Admin, ClientRequest, ClientResponse, Refusal, check_address, is_wildcard},
 };
 
 pub async fn members(call: &Call, list: MemberListRequest) -> Result<MemberListResponse, Error> {
@@ -69,7 +69,7 @@ pub async fn update(call: &Call, update: MemberUpdateRequest) -> Result<MemberUp
 
 /// The roster of this member.
 async fn roster(call: &Call) -> Result<Roster, Error> {
-    roster_in(call.ask_node(|tag| ClientRequest::Roster { tag }).await?)
+    roster_in(call.ask_node(|tag| ClientRequest::new(tag, Admin::Roster)).await?)
 }
 
 /// Changes the configuration. Returns the leader's roster after that.

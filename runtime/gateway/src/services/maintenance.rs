@@ -17,7 +17,7 @@ use iosdb_core::{
     client::Ask,
     ids::{Index, NodeId, Revision},
     journal::SnapshotSeal,
-    message::{ClientRequest, ClientResponse, DurableSnapshot, ReadMode, Refusal},
+    message::{Admin, ClientRequest, ClientResponse, DurableSnapshot, ReadMode, Refusal},
     time::Span,
 };
 use iosdb_store::{Keys, Operation, Outcome, Range};
@@ -63,7 +63,7 @@ pub async fn move_leader(call: &Call, to: MoveLeaderRequest) -> Result<MoveLeade
     if call.member(|member| member.status.node == target && member.status.leader == Some(target)) {
         return Ok(MoveLeaderResponse::default());
     }
-    match call.ask_node(|tag| ClientRequest::Transfer { tag, to: Some(target) }).await? {
+    match call.ask_node(|tag| ClientRequest::new(tag, Admin::Transfer { to: Some(target) })).await? {
         ClientResponse::Done { .. } => Ok(MoveLeaderResponse::default()),
         ClientResponse::Refused { refusal: Refusal::NotLeader { .. }, .. } => Err(error::NOT_LEADER),
         ClientResponse::Refused { refusal, .. } => Err(refusal.into()),
@@ -154,7 +154,7 @@ async fn durable_snapshot(call: &Call, revision: Revision) -> Result<DurableSnap
         let (reached, applied) = call.member(|member| (member.status.revision, member.status.applied));
         if reached >= revision && applied > Index(0) {
             let above = *above.get_or_insert(applied);
-            match call.ask_node(|tag| ClientRequest::Snapshot { tag, above }).await? {
+            match call.ask_node(|tag| ClientRequest::new(tag, Admin::Snapshot { above })).await? {
                 ClientResponse::Snapshot { snapshot: Some(snapshot), .. } => return Ok(*snapshot),
                 ClientResponse::Snapshot { written, .. } if progress.advance(written) => {
                     deadline = call.now() + SNAPSHOT_STALLS_MAX;
@@ -171,7 +171,7 @@ async fn durable_snapshot(call: &Call, revision: Revision) -> Result<DurableSnap
 
 async fn snapshot_block(call: &Call, seal: SnapshotSeal, number: u64) -> Result<Bytes, Error> {
     loop {
-        match call.ask_node(|tag| ClientRequest::SnapshotBlock { tag, seal, number }).await? {
+        match call.ask_node(|tag| ClientRequest::new(tag, Admin::SnapshotBlock { seal, number })).await? {
             ClientResponse::SnapshotBlock { payload, .. } => return Ok(payload),
             ClientResponse::Refused { refusal: Refusal::Overloaded { .. }, .. } => call.sleep(RETRY_AFTER).await,
             ClientResponse::Refused { refusal, .. } => return Err(refusal.into()),

@@ -82,7 +82,14 @@ impl Sessions {
             self.pool.push(Session::new(connection, self.seed.wrapping_add(new), now));
         }
         let is_urgent = iosdb_store::is_refresh(&payload);
-        let input = ClientInput::Submit { operation: OperationId(id.0), ask, payload, deadline, is_urgent };
+        let input = ClientInput::Submit {
+            operation: OperationId(id.0),
+            ask,
+            caller: Default::default(),
+            payload,
+            deadline,
+            is_urgent,
+        };
         self.pool[index].step(now, input, &mut self.outbox);
     }
 
@@ -123,7 +130,11 @@ impl Sessions {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use iosdb_core::{ids::Revision, message::ReadMode, time::Span};
+    use iosdb_core::{
+        ids::Revision,
+        message::{Body, ReadMode},
+        time::Span,
+    };
 
     fn read(is_urgent: bool) -> StoreRequest {
         let (ask, payload) = (Ask::Read(ReadMode::Leader), Bytes::from_static(b"r"));
@@ -134,7 +145,11 @@ mod tests {
     fn sent_read(sessions: &mut Sessions) -> (ConnectionId, u64) {
         let mut inputs = Vec::new();
         sessions.take_inputs(&mut inputs);
-        let Some(Input::Client { connection, request: ClientRequest::Read { tag, .. } }) = inputs.pop() else {
+        let Some(Input::Client {
+            connection,
+            request: ClientRequest { tag, body: Body::Read { mode: ReadMode::Leader, .. }, .. },
+        }) = inputs.pop()
+        else {
             panic!("no read was sent")
         };
         (connection, tag)

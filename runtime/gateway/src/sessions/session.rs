@@ -10,7 +10,7 @@ use iosdb_core::{
     client::{Client, ClientInput, ClientNote, ClientOptions, ClientOutput, EndpointId, Outcome},
     ids::{ClusterId, ConnectionId, NodeId},
     interface::Input,
-    message::{ClientRequest, ClientResponse, ClusterFacts},
+    message::{Body, ClientRequest, ClientResponse, ClusterFacts},
     time::Time,
 };
 use std::collections::{BTreeMap, VecDeque};
@@ -95,7 +95,7 @@ impl Session {
                 outbox.inputs.extend(self.is_connected.then_some(Input::Gone { connection }));
                 self.drop_connection();
             }
-            ClientOutput::Send { endpoint, request: ClientRequest::Members { tag } } => {
+            ClientOutput::Send { endpoint, request: ClientRequest { tag, body: Body::Members, .. } } => {
                 let response =
                     ClientResponse::Members { tag, node: NodeId(0), cluster: Some(CLUSTER), members: BTreeMap::new() };
                 self.inputs.push_back(ClientInput::Received { endpoint, response });

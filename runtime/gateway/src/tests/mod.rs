@@ -24,7 +24,7 @@ use iosdb_core::{
     interface::Input,
     journal::SnapshotSeal,
     membership::Roster,
-    message::{ClientRequest, ClientResponse, DurableSnapshot, Refusal, Role, Status},
+    message::{Admin, Body, ClientRequest, ClientResponse, DurableSnapshot, ReadMode, Refusal, Role, Status},
     service::{Access, Applied, EventCursor, Service},
     time::{Span, Time},
 };
@@ -168,38 +168,46 @@ impl World {
     fn handle(&mut self, connection: ConnectionId, request: ClientRequest) {
         let key = request.key();
         let response = match request {
-            ClientRequest::Register { tag } => ClientResponse::Registered {
+            ClientRequest { tag, body: Body::Register, .. } => ClientResponse::Registered {
                 tag,
                 session: SessionId { index: Index(self.applied), position: 0 },
                 ttl: Span::secs(1 << 20),
             },
-            ClientRequest::Inquire { request } => ClientResponse::Progress { request, is_pending: true },
-            ClientRequest::Suggest { tag } => ClientResponse::Done { tag },
-            ClientRequest::Write { .. } | ClientRequest::Read { .. } if self.stuck.is_some() => {
+            ClientRequest { body: Body::Inquire { request }, .. } => {
+                ClientResponse::Progress { request, is_pending: true }
+            }
+            ClientRequest { tag, body: Body::Suggest, .. } => ClientResponse::Done { tag },
+            ClientRequest { body: Body::Write { .. }, .. }
+            | ClientRequest { body: Body::Read { mode: ReadMode::Leader, .. }, .. }
+                if self.stuck.is_some() =>
+            {
                 return self.stuck.as_mut().expect("it is").push((connection, request));
             }
-            ClientRequest::Write { session, sequence, payload, .. } => match self.execute(Access::Write, &payload) {
+            ClientRequest { body: Body::Write { session, sequence, payload, .. }, .. } => match self
+                .execute(Access::Write, &payload)
+            {
                 Ok(payload) => ClientResponse::Written { session, sequence, revision: self.store.revision(), payload },
                 Err(refusal) => ClientResponse::Refused { request: key, refusal },
             },
-            ClientRequest::Read { tag, payload } | ClientRequest::StaleRead { tag, payload } => {
+            ClientRequest { tag, body: Body::Read { mode: ReadMode::Leader, payload }, .. }
+            | ClientRequest { tag, body: Body::Read { mode: ReadMode::Stale, payload }, .. } => {
                 match self.execute(Access::Read, &payload) {
                     Ok(payload) => ClientResponse::Read { tag, revision: self.store.revision(), payload },
                     Err(refusal) => ClientResponse::Refused { request: key, refusal },
                 }
             }
-            ClientRequest::Watch { from, .. } if from < self.store.oldest() => {
+            ClientRequest { body: Body::Watch { from, .. }, .. } if from < self.store.oldest() => {
                 ClientResponse::Refused { request: key, refusal: Refusal::Compacted { oldest: self.store.oldest() } }
             }
-            ClientRequest::Watch { tag, from, payload, .. } => {
+            ClientRequest { tag, body: Body::Watch { from, payload, .. }, .. } => {
                 self.watches.insert(tag, Watched { payload, next: from.into(), is_asked: true });
                 return;
             }
-            ClientRequest::WatchCredit { tag, .. } => match self.watches.get_mut(&tag) {
+            ClientRequest { tag, body: Body::WatchCredit { .. }, .. } => match self.watches.get_mut(&tag) {
                 Some(watch) => return watch.is_asked = true,
                 None => ClientResponse::Refused { request: key, refusal: Refusal::Expired },
             },
-            ClientRequest::Unwatch { tag } => {
+            ClientRequest { tag, body: Body::Unwatch, .. } => {
                 self.watches.remove(&tag).expect("it is open");
                 ClientResponse::Done { tag }
             }
@@ -210,12 +218,12 @@ impl World {
 
     fn administer(&mut self, request: ClientRequest) -> ClientResponse {
         match request {
-            ClientRequest::Transfer { tag, to } => {
+            ClientRequest { tag, body: Body::Admin(Admin::Transfer { to }), .. } => {
                 self.leader = to;
                 ClientResponse::Done { tag }
             }
             // A member needs some time to take a snapshot. The content is not the gateway's business.
-            ClientRequest::Snapshot { tag, above } => {
+            ClientRequest { tag, body: Body::Admin(Admin::Snapshot { above }), .. } => {
                 assert_eq!(above, Index(self.applied));
                 self.snapshots_asked += 1;
                 let seal = SnapshotSeal { index: above, state_hash: 7, block: 1000, length: 2500, checksum: 0 };
@@ -223,7 +231,7 @@ impl World {
                 let snapshot = (self.snapshots_asked > 2).then_some(Box::new(taken));
                 ClientResponse::Snapshot { tag, snapshot, written: 0 }
             }
-            ClientRequest::SnapshotBlock { tag, seal, number } => {
+            ClientRequest { tag, body: Body::Admin(Admin::SnapshotBlock { seal, number }), .. } => {
                 // The snapshot is one part.
                 let mut payload = vec![number as u8; seal.bytes_of(number)];
                 if number == 0 {
@@ -231,7 +239,9 @@ impl World {
                 }
                 ClientResponse::SnapshotBlock { tag, payload: payload.into() }
             }
-            ClientRequest::Roster { tag } => ClientResponse::Roster { tag, roster: Box::new(self.roster.clone()) },
+            ClientRequest { tag, body: Body::Admin(Admin::Roster), .. } => {
+                ClientResponse::Roster { tag, roster: Box::new(self.roster.clone()) }
+            }
             other => panic!("the gateway does not send {other:?}"),
         }
     }
@@ -243,7 +253,8 @@ impl World {
             Access::Read => self.store.query(payload, &mut reply),
             Access::Write => {
                 self.applied += 1;
-                let at = Applied { index: Index(self.applied), position: 0, log_time: self.now };
+                let at =
+                    Applied { index: Index(self.applied), position: 0, log_time: self.now, caller: Default::default() };
                 self.store.advance(&at);
                 self.store.apply(&at, payload, &mut reply);
             }

@@ -4,7 +4,7 @@ use super::*;
 use crate::links::{clients::SURPLUS_MAX, peers::UNIDENTIFIED_MAX};
 use iosdb_core::{
     ids::{Sequence, SessionId},
-    message::{Refusal, RequestKey},
+    message::{Admin, ReadMode, Refusal, RequestKey},
 };
 
 impl ClientSide {
@@ -32,15 +32,18 @@ fn surplus_connections_are_refused_until_a_place_is_free() {
     let connection = side.identify(&mut first);
     let _second = side.connect();
     let mut third = side.connect();
-    let read = ClientRequest::Read { tag: 5, payload: Bytes::from_static(b"x") };
+    let read = ClientRequest::new(5, Body::Read { mode: ReadMode::Leader, payload: Bytes::from_static(b"x") });
     let session = SessionId { index: iosdb_core::ids::Index(1), position: 0 };
-    let write = ClientRequest::Write {
-        session,
-        sequence: Sequence(1),
-        acked: Sequence(0),
-        timeout: Span::FOREVER,
-        payload: Bytes::new(),
-    };
+    let write = ClientRequest::new(
+        0,
+        Body::Write {
+            session,
+            sequence: Sequence(1),
+            acked: Sequence(0),
+            timeout: Span::FOREVER,
+            payload: Bytes::new(),
+        },
+    );
     third.write_all(&[frame(&read), frame(&write)].concat()).unwrap();
     side.turns(3);
     let refused = |request| ClientResponse::Refused { request, refusal: Refusal::OVERLOADED };
@@ -48,7 +51,7 @@ fn surplus_connections_are_refused_until_a_place_is_free() {
     assert!(side.inputs.is_empty(), "the node hears nothing of it: {:?}", side.inputs);
 
     // Requests for the member's status are answered in any case.
-    third.write_all(&frame(&ClientRequest::Status { tag: 6 })).unwrap();
+    third.write_all(&frame(&ClientRequest::new(6, Admin::Status))).unwrap();
     side.turn_until(|side| !side.inputs.is_empty());
     drop(first);
     side.turn_until(|side| side.inputs.contains(&Input::Gone { connection }));
@@ -71,7 +74,7 @@ fn surplus_connections_are_closed_soon_and_further_ones_at_once() {
     side.turn_until(|_| is_closed(&mut further));
     surplus[0].write_all(b"rubbish").unwrap();
     side.turn_until(|_| is_closed(&mut surplus[0]));
-    surplus[1].write_all(&frame(&ClientRequest::Register { tag: 1 })).unwrap();
+    surplus[1].write_all(&frame(&ClientRequest::new(1, Body::Register))).unwrap();
     side.turn_until(|_| heard(&mut surplus[1]).len() == 1);
     assert!(!is_closed(&mut surplus[1]) && !is_closed(&mut surplus[2]));
     let heard = side.identify(&mut surplus[2]);
@@ -107,7 +110,8 @@ fn unidentified_connections_take_no_memory_from_clients() {
     let mut known = side.connect();
     let connection = side.identify(&mut known);
     // Each starts a request and never completes it.
-    let request = frame(&ClientRequest::Read { tag: 1, payload: vec![0; 1 << 20].into() });
+    let request =
+        frame(&ClientRequest::new(1, Body::Read { mode: ReadMode::Leader, payload: vec![0; 1 << 20].into() }));
     let mut unidentified: Vec<TcpStream> = (0..20).map(|_| side.connect()).collect();
     let mut most = 0;
     for piece in request.chunks(16 << 10).take(20) {
@@ -140,7 +144,8 @@ fn one_iteration_reads_a_limited_share() {
         side.identify(socket);
     }
     // Small enough that the system buffers each request completely until it is read.
-    let request = frame(&ClientRequest::Read { tag: 1, payload: Bytes::from(vec![7; 32 << 10]) });
+    let request =
+        frame(&ClientRequest::new(1, Body::Read { mode: ReadMode::Leader, payload: Bytes::from(vec![7; 32 << 10]) }));
     for socket in &mut sockets {
         socket.write_all(&request).unwrap();
     }
@@ -158,7 +163,9 @@ fn busy_clients_do_not_starve_others() {
     // Each sends without pause, and one iteration reads the data of at most four.
     let mut sockets: Vec<TcpStream> = (0..12).map(|_| side.connect()).collect();
     let names: Vec<ConnectionId> = sockets.iter_mut().map(|socket| side.identify(socket)).collect();
-    let requests = frame(&ClientRequest::Read { tag: 1, payload: Bytes::from(vec![7; 8 << 10]) }).repeat(64);
+    let requests =
+        frame(&ClientRequest::new(1, Body::Read { mode: ReadMode::Leader, payload: Bytes::from(vec![7; 8 << 10]) }))
+            .repeat(64);
     let mut written = vec![0; sockets.len()];
     sockets.iter().for_each(|socket| socket.set_nonblocking(true).unwrap());
     let mut heard = vec![0; sockets.len()];
@@ -170,7 +177,13 @@ fn busy_clients_do_not_starve_others() {
         }
         side.turn();
         for input in side.inputs.drain(..) {
-            let Input::Client { connection, request: ClientRequest::Read { .. } } = input else { panic!("{input:?}") };
+            let Input::Client {
+                connection,
+                request: ClientRequest { body: Body::Read { mode: ReadMode::Leader, .. }, .. },
+            } = input
+            else {
+                panic!("{input:?}")
+            };
             heard[names.iter().position(|name| *name == connection).unwrap()] += 1;
         }
     }
@@ -184,7 +197,9 @@ fn requests_of_many_clients_are_read_in_order_and_answered() {
     let mut sockets: Vec<TcpStream> = (0..100).map(|_| side.connect()).collect();
     let names: Vec<ConnectionId> = sockets.iter_mut().map(|socket| side.identify(socket)).collect();
     // Some requests are longer than a batched read, and some arrive in halves.
-    let request = |tag| ClientRequest::Read { tag, payload: Bytes::from(vec![7; tag as usize * 20]) };
+    let request = |tag| {
+        ClientRequest::new(tag, Body::Read { mode: ReadMode::Leader, payload: Bytes::from(vec![7; tag as usize * 20]) })
+    };
     for tag in 0..150 {
         let bytes = frame(&request(tag));
         sockets.iter_mut().for_each(|socket| socket.write_all(&bytes[..bytes.len() / 2]).unwrap());

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use iosdb_core::{
     ids::{ConnectionId, DiskNonce, Incarnation, NodeId, NodeSet, View},
     interface::Input,
-    message::{ClientRequest, ClientResponse, Hello, PeerMessage},
+    message::{Body, ClientRequest, ClientResponse, Hello, PeerMessage},
     options::Options,
     time::{Span, Time},
     wire::{Encoder, FrameReader, Framed, Piece, SmallPayloads, checksum},
@@ -119,10 +119,10 @@ impl ClientSide {
 
     /// Sends a request and returns the connection's id.
     fn identify(&mut self, socket: &mut TcpStream) -> ConnectionId {
-        socket.write_all(&frame(&ClientRequest::Hello { tag: 1 })).unwrap();
+        socket.write_all(&frame(&ClientRequest::new(1, Body::Hello))).unwrap();
         self.turn_until(|side| !side.inputs.is_empty());
         match self.inputs.pop_front() {
-            Some(Input::Client { connection, request: ClientRequest::Hello { tag: 1 } }) => connection,
+            Some(Input::Client { connection, request: ClientRequest { tag: 1, body: Body::Hello, .. } }) => connection,
             other => panic!("{other:?}"),
         }
     }
@@ -140,7 +140,7 @@ fn invalid_requests_close_only_their_own_connection() {
     let mut side = client_side(100);
     let mut good = side.connect();
     let connection = side.identify(&mut good);
-    let mut huge = frame(&ClientRequest::Hello { tag: 1 });
+    let mut huge = frame(&ClientRequest::new(1, Body::Hello));
     huge[8..12].copy_from_slice(&(100u32 << 20).to_le_bytes());
     let head_checksum = checksum(&[&huge[..16]]).to_le_bytes();
     huge[16..20].copy_from_slice(&head_checksum);
@@ -170,7 +170,7 @@ fn only_connections_without_a_request_are_closed_early() {
     side.identify(&mut asked);
     let mut silent = side.connect();
     let mut slow = side.connect();
-    slow.write_all(&frame(&ClientRequest::Hello { tag: 1 })[..12]).unwrap();
+    slow.write_all(&frame(&ClientRequest::new(1, Body::Hello))[..12]).unwrap();
     (0..5).for_each(|_| side.turn());
     assert!(!is_closed(&mut silent) && !is_closed(&mut slow));
     side.now = side.clients.deadline().expect("unidentified connections have a deadline");
@@ -190,7 +190,7 @@ fn a_client_that_does_not_read_gets_backpressure_and_is_then_closed() {
     let large = 7 << 20;
     side.reply(connection, large);
     side.turn();
-    socket.write_all(&frame(&ClientRequest::Hello { tag: 2 })).unwrap();
+    socket.write_all(&frame(&ClientRequest::new(2, Body::Hello))).unwrap();
     (0..5).for_each(|_| side.turn());
     assert_eq!(side.inputs, [flow(connection, false)], "its requests wait");
     side.inputs.clear();
@@ -201,7 +201,7 @@ fn a_client_that_does_not_read_gets_backpressure_and_is_then_closed() {
         read += socket.read(&mut buffer).unwrap_or(0);
         side.inputs.len() == 2
     });
-    let hello = Input::Client { connection, request: ClientRequest::Hello { tag: 2 } };
+    let hello = Input::Client { connection, request: ClientRequest::new(2, Body::Hello) };
     assert_eq!(side.inputs, [flow(connection, true), hello]);
     side.inputs.clear();
 
@@ -437,7 +437,7 @@ fn invalid_connections_to_the_peer_port_are_closed() {
     let noise = [0x5a; 300];
     let no_hello = frame(&PeerMessage::PreVote { view: View::ZERO });
     let (own, beyond) = (frame(&hello(NodeId(0))), frame(&hello(NodeId(200))));
-    let request = frame(&ClientRequest::Hello { tag: 1 });
+    let request = frame(&ClientRequest::new(1, Body::Hello));
     for bad in [&noise[..], &no_hello, &own, &beyond, &request] {
         let mut socket = TcpStream::connect(low.peers.listener().local_addr().unwrap()).unwrap();
         socket.write_all(bad).unwrap();

@@ -477,7 +477,8 @@ fn the_model_and_the_real_store_answer_alike() {
             // The store refuses a request that writes a key twice.
             _ => std::iter::from_fn(|| Some(request(&mut draw, at))).find(|request| !writes_twice(request)).unwrap(),
         };
-        let place = Applied { index: Index(at as u64 + 1), position: 0, log_time: Time::ZERO };
+        let place =
+            Applied { index: Index(at as u64 + 1), position: 0, log_time: Time::ZERO, caller: Default::default() };
         let mut reply = Vec::new();
         let encoded = encode_request(&request).unwrap();
         if request.iter().any(Verb::writes) {

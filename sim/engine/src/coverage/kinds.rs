@@ -6,7 +6,7 @@
 use iosdb_checker::history::{Answer, Verb};
 use iosdb_core::{
     interface::{Fault, Ignored, Learned, StepDown},
-    message::{ClientRequest, ClientResponse, ForwardOutcome, LinkRefusal, PeerMessage, ReadMode, Refusal},
+    message::{Admin, Body, ClientResponse, ForwardOutcome, LinkRefusal, PeerMessage, ReadMode, Refusal},
     options::{Delegate, Participant, Seal, Thrifty},
     quorum::QuorumSpec,
 };
@@ -50,10 +50,8 @@ kinds! {
     // Members of simulated clusters have the same configuration and compatible programs, and an empty disk starts only
     // where it may join. One that joins before the others miss its predecessor is `Taken`, which is rare.
     LinkRefusal { Incarnation } never { Version Genesis Cluster Stranger Disk Taken };
-    ClientRequest {
-        Hello Register Write KeepAlive Close Read Status Members ParticipantRead StaleRead Suggest Transfer Report Watch
-        WatchCredit Unwatch Snapshot SnapshotBlock Roster ChangeMembers Inquire
-    };
+    Body { Hello Members Register KeepAlive Close Write Read Inquire Suggest Watch WatchCredit Unwatch Admin };
+    Admin { Status Report Roster Transfer ChangeMembers Snapshot SnapshotBlock };
     ClientResponse {
         Welcome Registered Written Done Read Refused Status Members Report Events Snapshot SnapshotBlock Roster
         Progress

@@ -10,6 +10,7 @@ mod kinds;
 pub(crate) mod limits;
 
 use crate::scenario::Scenario;
+use iosdb_core::message::{Body, ClientRequest};
 use kinds::Kind;
 
 macro_rules! marks {
@@ -161,6 +162,16 @@ impl Marks {
     pub fn saw(&mut self, kind: &impl Kind) {
         if let Some(number) = kind.number() {
             self.set(FIRST_KIND + number);
+        }
+    }
+
+    /// Records the kind of a request.
+    pub fn saw_request(&mut self, request: &ClientRequest) {
+        self.saw(&request.body);
+        match &request.body {
+            Body::Admin(admin) => self.saw(admin),
+            Body::Read { mode, .. } => self.saw(mode),
+            _ => {}
         }
     }
 

@@ -20,7 +20,7 @@ use iosdb_core::{
     ids::{ConnectionId, Digest, Incarnation, Index, NodeId, OpId, View},
     interface::{DiskAction, DiskResult, FileId, Input, Note, Output},
     journal::{Fact, facts},
-    message::{ClientRequest, Hello, PeerMessage, Standing},
+    message::{Admin, ClientRequest, Hello, PeerMessage, Standing},
     quorum::QuorumSystem,
     time::{Span, Time},
 };
@@ -398,7 +398,7 @@ impl Member {
         let requests = match around.replacement.clone() {
             Some(Replacement { change, report: (from, standing) }) if (self.id, index) == (NodeId(0), Index(1)) => {
                 self.feed(Input::Peer { from, message: PeerMessage::Standing(Box::new(standing)) }, sent);
-                Vec::from([ClientRequest::ChangeMembers { tag: 0, change: Box::new(change), force: true }])
+                Vec::from([ClientRequest::new(0, Admin::ChangeMembers { change: Box::new(change), force: true })])
             }
             _ => around.program.requests(index),
         };

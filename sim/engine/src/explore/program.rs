@@ -4,7 +4,7 @@ use crate::subject::AnyService;
 use bytes::Bytes;
 use iosdb_core::{
     ids::{Index, Sequence, SessionId},
-    message::ClientRequest,
+    message::{Body, ClientRequest},
     time::Span,
 };
 
@@ -26,12 +26,17 @@ impl Default for Program {
 impl Program {
     /// The requests that form the batch at `index`.
     pub(crate) fn requests(&self, index: Index) -> Vec<ClientRequest> {
-        let write = |session, sequence, payload| ClientRequest::Write {
-            session,
-            sequence: Sequence(sequence),
-            acked: Sequence(0),
-            timeout: Span::FOREVER,
-            payload,
+        let write = |session, sequence, payload| {
+            ClientRequest::new(
+                0,
+                Body::Write {
+                    session,
+                    sequence: Sequence(sequence),
+                    acked: Sequence(0),
+                    timeout: Span::FOREVER,
+                    payload,
+                },
+            )
         };
         let Some(payload) = self.writes.get((index.0.max(1) - 1) as usize % self.writes.len().max(1)) else {
             let session = SessionId { index: Index(0), position: 0 };
@@ -39,6 +44,6 @@ impl Program {
         };
         // A session is named after the place of its registration, so one batch can register and use it.
         let session = SessionId { index, position: 0 };
-        Vec::from([ClientRequest::Register { tag: 0 }, write(session, 1, payload.clone())])
+        Vec::from([ClientRequest::new(0, Body::Register), write(session, 1, payload.clone())])
     }
 }

@@ -37,7 +37,7 @@ use iosdb_core::{
     ids::{ConnectionId, Digest, Epoch, Incarnation, Index, NodeId, NodeSet, Revision, Sequence, SessionId, View},
     interface::Note,
     journal::{Fact, Recovered, SnapshotSeal},
-    message::{ClientRequest, ClientResponse, PeerMessage, ReadMode},
+    message::{Admin, Body, ClientRequest, ClientResponse, PeerMessage},
     options::Options,
     time::{Span, Time},
 };
@@ -357,13 +357,9 @@ impl Ghost {
             return;
         }
         self.events += 1;
-        if let ClientRequest::ChangeMembers { change, .. } = request {
-            return self.log.epochs_mut().asked(change);
-        }
-        let (tag, mode) = match request {
-            ClientRequest::Read { tag, .. } => (*tag, ReadMode::Leader),
-            ClientRequest::ParticipantRead { tag, .. } => (*tag, ReadMode::Participant),
-            ClientRequest::StaleRead { tag, .. } => (*tag, ReadMode::Stale),
+        let (tag, mode) = match &request.body {
+            Body::Admin(Admin::ChangeMembers { change, .. }) => return self.log.epochs_mut().asked(change),
+            Body::Read { mode, .. } => (request.tag, *mode),
             _ => return,
         };
         let accepted = if self.losses.is_incomplete(node) { Index::ZERO } else { self.member(node).accepted };

@@ -38,12 +38,12 @@ impl Cluster {
     }
 
     /// Starts the next batch.
-    fn advance(&mut self, now: Time) -> Applied {
+    fn advance(&mut self, now: Time) -> Applied<'static> {
         let read = self.clock.read(now);
         self.log_time = self.log_time + read.since(self.last);
         self.last = read;
         self.index.0 += 1;
-        let at = Applied { index: self.index, position: 0, log_time: self.log_time };
+        let at = Applied { index: self.index, position: 0, log_time: self.log_time, caller: Default::default() };
         self.store.advance(&at);
         at
     }

@@ -83,7 +83,17 @@ impl Cluster<'_> {
         client.begun = (client.begun.0 + 1, now);
         let operation = OperationId(client.begun.0);
         let (payload, deadline) = (client.payload.clone(), now + PATIENCE);
-        self.feed_client(name, ClientInput::Submit { operation, ask: Ask::Write, payload, deadline, is_urgent: false });
+        self.feed_client(
+            name,
+            ClientInput::Submit {
+                operation,
+                ask: Ask::Write,
+                caller: Default::default(),
+                payload,
+                deadline,
+                is_urgent: false,
+            },
+        );
     }
 
     /// A frame arrives at a client's machine.

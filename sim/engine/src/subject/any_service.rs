@@ -2,6 +2,7 @@
 
 use iosdb_core::{
     backup::RestoredLeases,
+    caller::CallerRef,
     configuration::Configuration,
     ids::Revision,
     service::{Access, Applied, Captured, EventCursor, KeyRange, Objection, Service},
@@ -111,6 +112,14 @@ impl Service for AnyService {
 
     fn is_stale_watch(&self, watch: &[u8]) -> bool {
         delegate!(self, service => service.is_stale_watch(watch))
+    }
+
+    fn authorize_read(&self, caller: CallerRef<'_>, request: &[u8]) -> Result<(), Objection> {
+        delegate!(self, service => service.authorize_read(caller, request))
+    }
+
+    fn authorize_watch(&self, caller: CallerRef<'_>, watch: &[u8]) -> Result<(), Objection> {
+        delegate!(self, service => service.authorize_watch(caller, watch))
     }
 
     fn watched_keys(&self, watch: &[u8]) -> Result<KeyRange, Objection> {

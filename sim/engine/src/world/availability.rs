@@ -27,7 +27,7 @@ use iosdb_core::{
     batch::Batch,
     configuration::Configuration,
     ids::{ConnectionId, Digest, Epoch, NodeId, NodeSet, View},
-    message::{ClientRequest, ClientResponse, PeerMessage, Refusal, RequestKey, Role, Status},
+    message::{Body, ClientRequest, ClientResponse, PeerMessage, ReadMode, Refusal, RequestKey, Role, Status},
     options::{Delegate, Options},
     time::{Span, Time},
 };
@@ -104,12 +104,11 @@ enum Kind {
 
 impl Kind {
     fn of(request: &ClientRequest) -> Option<Self> {
-        match request {
-            ClientRequest::Register { .. }
-            | ClientRequest::Write { .. }
-            | ClientRequest::KeepAlive { .. }
-            | ClientRequest::Close { .. } => Some(Kind::Command),
-            ClientRequest::Read { .. } | ClientRequest::ParticipantRead { .. } => Some(Kind::Read),
+        match request.body {
+            Body::Register | Body::Write { .. } | Body::KeepAlive { .. } | Body::Close { .. } => Some(Kind::Command),
+            Body::Read { mode: ReadMode::Leader, .. } | Body::Read { mode: ReadMode::Participant, .. } => {
+                Some(Kind::Read)
+            }
             _ => None,
         }
     }
@@ -148,10 +147,7 @@ impl Availability {
     /// The member receives a request.
     pub(super) fn asked(&mut self, id: NodeId, connection: ConnectionId, request: &ClientRequest, now: Time) {
         // A watch is answered when its keys change. An inquiry has the key of the request that it asks about.
-        if !matches!(
-            request,
-            ClientRequest::Watch { .. } | ClientRequest::WatchCredit { .. } | ClientRequest::Inquire { .. }
-        ) {
+        if !matches!(request.body, Body::Watch { .. } | Body::WatchCredit { .. } | Body::Inquire { .. }) {
             let (key, kind) = (request.key(), Kind::of(request));
             let waiting = Waiting { connection, key, kind, since: now, ahead: self.queue_length() };
             self.members[usize::from(id.0)].waiting.push(waiting);

@@ -5,7 +5,7 @@ use super::{World, event_queue::Class, item::Item};
 use crate::{coverage::Mark, oracle::Oracle};
 use iosdb_core::{
     ids::NodeId,
-    message::{ClientRequest, ClientResponse, DurableSnapshot, Refusal, RequestKey},
+    message::{Admin, ClientRequest, ClientResponse, DurableSnapshot, Refusal, RequestKey},
     service::snapshot::Restorer,
     time::Span,
 };
@@ -44,7 +44,7 @@ impl World {
 
     pub(super) fn snapshot_request(&self, node: NodeId) -> Option<ClientRequest> {
         let above = self.processes[usize::from(node.0)].node.as_ref()?.applied();
-        Some(ClientRequest::Snapshot { tag: self.copy.tag(), above })
+        Some(ClientRequest::new(self.copy.tag(), Admin::Snapshot { above }))
     }
 
     /// The operator sends its next request, unless the member cannot take it.
@@ -84,7 +84,7 @@ impl World {
             return;
         };
         if self.copy.blocks < seal.blocks() {
-            let request = ClientRequest::SnapshotBlock { tag: self.copy.tag(), seal, number: self.copy.blocks };
+            let request = ClientRequest::new(self.copy.tag(), Admin::SnapshotBlock { seal, number: self.copy.blocks });
             return self.ask_later(from, Span::millis(1), request);
         }
         self.outcome.marks.insert(Mark::BackupCopied);

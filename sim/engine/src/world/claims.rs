@@ -165,7 +165,14 @@ impl World {
             RecipeOutput::Submit { request, ask, payload, deadline } => {
                 let operation = OperationId(first + request.0);
                 let is_urgent = iosdb_store::is_refresh(&payload);
-                return Some(ClientInput::Submit { operation, ask, payload, deadline, is_urgent });
+                return Some(ClientInput::Submit {
+                    operation,
+                    ask,
+                    caller: Default::default(),
+                    payload,
+                    deadline,
+                    is_urgent,
+                });
             }
             RecipeOutput::Watch { watch, payload, from } => {
                 return Some(ClientInput::Watch { watch: WatchId(first + watch.0), payload, from });
@@ -255,7 +262,14 @@ impl World {
         let payload = Bytes::from(encode_list(&[write]));
         let (operation, deadline) = (OperationId(first + WRITE), self.now() + self.scenario.cluster.client_deadline);
         let is_urgent = iosdb_store::is_refresh(&payload);
-        Some(ClientInput::Submit { operation, ask: Ask::Write, payload, deadline, is_urgent })
+        Some(ClientInput::Submit {
+            operation,
+            ask: Ask::Write,
+            caller: Default::default(),
+            payload,
+            deadline,
+            is_urgent,
+        })
     }
 
     /// A change of the store, when the first member executes it.

@@ -32,7 +32,7 @@ use iosdb_core::{
     },
     ids::{ConnectionId, NodeId, NodeSet},
     interface::Input,
-    message::{ClientRequest, ReadMode, Refusal},
+    message::{Body, ClientRequest, ReadMode, Refusal},
     time::Span,
 };
 use std::{collections::BTreeMap, fmt, mem};
@@ -406,7 +406,7 @@ impl World {
     }
 
     pub(super) fn send_request(&mut self, connection: ConnectionId, request: ClientRequest) {
-        if let ClientRequest::Write { session, sequence, payload, .. } = &request {
+        if let ClientRequest { body: Body::Write { session, sequence, payload, .. }, .. } = &request {
             let client = self.connections[connection.0 as usize].client.0;
             let mut pending = self.clients[usize::from(client)].pending.iter();
             let same = |place: &&usize| self.records[**place].request.as_ptr() == payload.as_ptr();
@@ -515,7 +515,10 @@ impl World {
         };
         let operation = OperationId(u64::from(number));
         let is_urgent = iosdb_store::is_refresh(&payload);
-        self.feed_client(name, ClientInput::Submit { operation, ask, payload, deadline, is_urgent });
+        self.feed_client(
+            name,
+            ClientInput::Submit { operation, ask, caller: Default::default(), payload, deadline, is_urgent },
+        );
     }
 
     /// An operation has ended.

@@ -5,7 +5,7 @@
 //! Deadlines mostly move back, so the timer may fire early; it is then rescheduled and does not count as an event.
 
 use super::{
-    Moment, World,
+    Moment, World, callers,
     client_driver::OPERATOR,
     disk::Doubt,
     event_queue::Class,
@@ -156,7 +156,7 @@ impl World {
             }
             Item::Request { connection, request, .. } => {
                 let connection = *connection;
-                self.outcome.marks.saw(request);
+                self.outcome.marks.saw_request(request);
                 self.check(|ghost| ghost.asked(to, connection, request));
                 self.availability.asked(to, connection, request, self.queue.now());
                 Some((request_key(request).subject, None))
@@ -216,7 +216,7 @@ impl World {
         if let Some(time_of_day) = time_of_day.filter(|_| node.origin().is_waiting()) {
             node.step(local, time_of_day, &mut outputs);
         }
-        node.step(local, input, &mut outputs);
+        node.step(local, callers::identify(input), &mut outputs);
         let origin = node.origin();
         self.fold(outputs.len() as u64);
         self.see_start(origin);
@@ -290,6 +290,7 @@ impl World {
             Output::Send { to, message } => {
                 let now = self.now();
                 self.check(|ghost| ghost.sent(now, id, to, &message));
+                self.check_callers(id, &message);
                 match message {
                     PeerMessage::Delegate { .. } => self.outcome.counters.count(Counter::Delegated),
                     PeerMessage::Transfer { .. } => self.mark_transfer(id, to),

@@ -41,6 +41,7 @@ mod availability;
 mod backups;
 mod bit_rot;
 mod bulk_lane;
+mod callers;
 mod claims;
 pub mod client;
 mod client_driver;

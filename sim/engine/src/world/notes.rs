@@ -60,6 +60,7 @@ fn counter_of(note: &Note) -> Option<Counter> {
         | Note::SnapshotBegun { .. }
         | Note::Suggested { .. }
         | Note::Slow { .. }
+        | Note::Admin { .. }
         | Note::StateDiffers { .. } => {
             return None;
         }

@@ -11,7 +11,7 @@ use crate::scenario::{Action, Scenario};
 use iosdb_core::{
     ids::{NodeId, OpId},
     interface::{DiskAction, FileId},
-    message::{ClientRequest, ClientResponse, PeerMessage},
+    message::{Body, ClientRequest, ClientResponse, PeerMessage},
     time::{Span, Time},
 };
 use std::collections::BTreeMap;
@@ -221,7 +221,7 @@ pub(super) fn message_bytes(message: &PeerMessage) -> u64 {
 }
 
 pub(super) fn request_bytes(request: &ClientRequest) -> u64 {
-    FRAME + if let ClientRequest::Write { payload, .. } = request { payload.len() as u64 } else { 0 }
+    FRAME + if let ClientRequest { body: Body::Write { payload, .. }, .. } = request { payload.len() as u64 } else { 0 }
 }
 
 pub(super) fn response_bytes(response: &ClientResponse) -> u64 {

@@ -176,7 +176,14 @@ impl World {
         let deadline = now + self.scenario.cluster.client_deadline;
         let payload = request.expect("the request is valid");
         let is_urgent = iosdb_store::is_refresh(&payload);
-        Some(ClientInput::Submit { operation: OperationId(FIRST + number), ask, payload, deadline, is_urgent })
+        Some(ClientInput::Submit {
+            operation: OperationId(FIRST + number),
+            ask,
+            caller: Default::default(),
+            payload,
+            deadline,
+            is_urgent,
+        })
     }
 
     /// Whether a client's output is the outcome of a transfer. If so, it is checked, and the next one follows.
@@ -257,7 +264,7 @@ mod tests {
 
     /// Executes a request. Returns the rule about leases that is broken afterwards.
     fn apply(store: &mut Store, ledger: &mut Ledger, log_time: Time, operation: Operation<'_>) -> Option<String> {
-        let at = Applied { index: Index(1), position: 0, log_time };
+        let at = Applied { index: Index(1), position: 0, log_time, caller: Default::default() };
         store.advance(&at);
         store.apply(&at, &encode_list(&[operation]), &mut Vec::new());
         ledger.wrong_lease(store, log_time)

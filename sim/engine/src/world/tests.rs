@@ -11,7 +11,7 @@ use iosdb_core::{
     ids::{ClusterId, ConnectionId, DiskNonce, Incarnation, Index, Revision},
     interface::{DiskError, Fault, FileId},
     journal::SnapshotSeal,
-    message::{ClientRequest, ClientResponse, DurableSnapshot, Hello, PeerMessage},
+    message::{Admin, Body, ClientRequest, ClientResponse, DurableSnapshot, Hello, PeerMessage, ReadMode},
     quorum::QuorumSpec,
     time::Span,
 };
@@ -366,7 +366,11 @@ fn a_core_that_does_not_repair_itself_without_traffic_is_found() {
 fn a_backup_that_cannot_be_restored_is_found() {
     let (mut world, id) = newborn();
     world.begin_backup(id);
-    let ClientRequest::Snapshot { tag, .. } = world.snapshot_request(id).expect("it runs") else { unreachable!() };
+    let ClientRequest { tag, body: Body::Admin(Admin::Snapshot { .. }), .. } =
+        world.snapshot_request(id).expect("it runs")
+    else {
+        unreachable!()
+    };
     let seal = SnapshotSeal { index: Index(9), state_hash: 7, block: 64, length: 3, checksum: 0 };
     let snapshot = Some(Box::new(DurableSnapshot { seal, revision: Revision(1) }));
     world.see_backup(id, &ClientResponse::Snapshot { tag, snapshot, written: 0 });
@@ -463,14 +467,14 @@ fn messages_of_clients_are_encoded_and_decoded_too() {
         world.perform(n0, life, Output::Reply { connection, response });
         assert_eq!((found(&world), world.outcome.checks.get(Oracle::Encoding)), (expected, 1));
         let (mut world, _, connection) = connected();
-        world.send_request(connection, ClientRequest::Read { tag: 1, payload });
+        world.send_request(connection, ClientRequest::new(1, Body::Read { mode: ReadMode::Leader, payload }));
         assert_eq!((found(&world), world.outcome.checks.get(Oracle::Encoding)), (expected, 1));
     }
 }
 
 #[test]
 fn a_damaged_frame_that_can_be_decoded_is_found() {
-    let request = ClientRequest::Status { tag: 1 };
+    let request = ClientRequest::new(1, Admin::Status);
     let frame = Encoder::default().encode(&request).unwrap().concat();
     let mut world = World::default();
     for bits in 0..4000 {

@@ -11,7 +11,7 @@ const GRANT: Operation<'_> = Operation::Grant { lease: LeaseId::NONE, ttl: Span:
 /// A store with the key `n`, a lease, and `megabytes` of junk.
 fn full_store(megabytes: u8) -> Rig {
     let mut store = Store::new(Limits { state: QUOTA, ..Limits::default() });
-    let at = Applied { index: Index(1), position: 0, log_time: Time::ZERO };
+    let at = Applied { index: Index(1), position: 0, log_time: Time::ZERO, caller: Default::default() };
     let mut apply = |operation: Operation<'_>| store.apply(&at, &encode_list(&[operation]), &mut Vec::new());
     apply(put(b"n", b"9"));
     apply(Operation::Grant { lease: LEASE, ttl: Span::secs(60) });
@@ -51,7 +51,7 @@ fn the_quota_blocks_only_growth() {
 #[test]
 fn the_reserve_is_bounded_and_comes_back() {
     let mut rig = full_store(1);
-    let at = Applied { index: Index(2), position: 0, log_time: Time::ZERO };
+    let at = Applied { index: Index(2), position: 0, log_time: Time::ZERO, caller: Default::default() };
     let admitted = (0..10_000u32).take_while(|number| {
         let request = encode_list(&[Operation::put_with_lease(&number.to_be_bytes(), b"", LEASE)]);
         let admitted = rig.store.check(Access::Write, &request);
@@ -79,7 +79,7 @@ fn above_the_ceiling_only_the_reserve_and_requests_that_cannot_grow_are_admitted
 fn above_the_ceiling_a_key_cannot_leave_the_reserve_by_losing_its_lease() {
     for (megabytes, verdict) in [(1, Ok(())), (65, FULL)] {
         let mut rig = full_store(megabytes);
-        let at = Applied { index: Index(2), position: 0, log_time: Time::ZERO };
+        let at = Applied { index: Index(2), position: 0, log_time: Time::ZERO, caller: Default::default() };
         let attach = Operation::put_with_lease(b"k", b"v", LEASE);
         rig.store.apply(&at, &encode_list(&[attach]), &mut Vec::new());
         assert_eq!((admit(&rig, &[put(b"k", b"v")]), admit(&rig, &[attach])), (verdict, Ok(())));

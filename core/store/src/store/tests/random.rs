@@ -121,7 +121,7 @@ fn a_busy_keys_old_revisions_are_found_quickly_and_correctly() {
     let mut rig = Rig::default();
     let last = 5_000;
     for value in 0..last {
-        let at = Applied { index: Index(value), position: 0, log_time: Time::ZERO };
+        let at = Applied { index: Index(value), position: 0, log_time: Time::ZERO, caller: Default::default() };
         rig.store.apply(&at, &encode(&[put(b"k", value.to_string().as_bytes())]).unwrap(), &mut Vec::new());
     }
     for value in (0..last).step_by(37).chain([last - 1]) {

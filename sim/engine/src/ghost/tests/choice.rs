@@ -183,7 +183,7 @@ fn a_proposal_that_conflicts_with_one_that_may_still_be_chosen_is_found() {
 fn a_read_that_no_quorum_confirmed_after_it_arrived_is_found() {
     let view = view(1, N0);
     let connection = ConnectionId(3);
-    let read = ClientRequest::Read { tag: 5, payload: "".into() };
+    let read = ClientRequest::new(5, Body::Read { mode: ReadMode::Leader, payload: "".into() });
     let answer = |tag| ClientResponse::Read { tag, revision: Revision(0), payload: "".into() };
     let ack = |view| PeerMessage::HeartbeatAck { view, round: 1, incomplete_until: None, checkpoint: None };
     // The events between the arrival of the read and its answer, and the tag that is answered.
@@ -211,7 +211,7 @@ fn a_read_that_no_quorum_confirmed_after_it_arrived_is_found() {
 #[test]
 fn a_read_confirmed_in_an_earlier_view_may_be_answered_late() {
     let connection = ConnectionId(3);
-    let read = ClientRequest::Read { tag: 5, payload: "".into() };
+    let read = ClientRequest::new(5, Body::Read { mode: ReadMode::Leader, payload: "".into() });
     let answer = ClientResponse::Read { tag: 5, revision: Revision(0), payload: "".into() };
     for good in [true, false] {
         let mut play = Play::led(N0, N1, 1);
@@ -229,7 +229,7 @@ fn a_read_confirmed_in_an_earlier_view_may_be_answered_late() {
 #[test]
 fn a_read_at_a_participant_whose_leader_was_not_confirmed_after_it_arrived_is_found() {
     let (view, connection) = (view(1, N0), ConnectionId(3));
-    let read = ClientRequest::Read { tag: 5, payload: "".into() };
+    let read = ClientRequest::new(5, Body::Read { mode: ReadMode::Leader, payload: "".into() });
     let answer = ClientResponse::Read { tag: 5, revision: Revision(0), payload: "".into() };
     let ack = || PeerMessage::HeartbeatAck { view, round: 1, incomplete_until: None, checkpoint: None };
     let index = |index| PeerMessage::ReadIndex { nonce: (Incarnation(1), 1), index };
@@ -255,7 +255,7 @@ fn a_read_at_a_participant_whose_leader_was_not_confirmed_after_it_arrived_is_fo
 #[test]
 fn a_participant_read_that_asked_too_few_or_sees_too_little_is_found() {
     let connection = ConnectionId(3);
-    let read = ClientRequest::ParticipantRead { tag: 5, payload: "".into() };
+    let read = ClientRequest::new(5, Body::Read { mode: ReadMode::Participant, payload: "".into() });
     let answer = ClientResponse::Read { tag: 5, revision: Revision(0), payload: "".into() };
     let told = |high| {
         let (nonce, high, commit_index, view) = ((Incarnation(1), 1), Index(high), Index::ZERO, view(1, N0));
@@ -295,7 +295,7 @@ fn a_participant_read_that_asked_too_few_or_sees_too_little_is_found() {
 #[test]
 fn a_refused_repetition_takes_nothing_from_the_read_that_waits() {
     let (view, connection) = (view(1, N0), ConnectionId(3));
-    let read = ClientRequest::Read { tag: 5, payload: "".into() };
+    let read = ClientRequest::new(5, Body::Read { mode: ReadMode::Leader, payload: "".into() });
     let refused = ClientResponse::Refused { request: RequestKey::Tag(5), refusal: Refusal::OVERLOADED };
     let answer = ClientResponse::Read { tag: 5, revision: Revision(0), payload: "".into() };
     for (answers, good) in [(1, true), (2, false)] {

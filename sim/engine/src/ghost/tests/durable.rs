@@ -338,7 +338,7 @@ fn no_read_is_answered_from_a_state_that_was_lost_with_its_snapshot() {
         // A snapshot that can no longer be served costs nothing to a member that has executed as much.
         play.note(N0, Note::SnapshotLost { index: Index(1) });
         for node in [N0, N1] {
-            let stale = ClientRequest::StaleRead { tag: 1, payload: "".into() };
+            let stale = ClientRequest::new(1, Body::Read { mode: ReadMode::Stale, payload: "".into() });
             play.ghost.asked(node, ConnectionId(1), &stale);
             let response = ClientResponse::Read { tag: 1, revision: Revision(0), payload: "".into() };
             play.ghost.replied(play.now, node, ConnectionId(1), &response);

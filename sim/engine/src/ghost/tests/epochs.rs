@@ -18,7 +18,7 @@ fn changed_by(edit: impl FnOnce(&mut Change)) -> (Play, ConfigurationDraft) {
     let draft = ConfigurationDraft { window: 1, ..genesis };
     let mut change = Change { disks: disks(), ..Change::of_settings(Epoch(1), draft) };
     edit(&mut change);
-    let request = ClientRequest::ChangeMembers { tag: 1, change: Box::new(change.clone()), force: false };
+    let request = ClientRequest::new(1, Admin::ChangeMembers { change: Box::new(change.clone()), force: false });
     play.ghost.asked(N0, ConnectionId(0), &request);
     let (view, index, digest) = (view(1, N0), Index(1), Batch::change(&change).digest());
     play.note(N0, Note::Proposed { view, index, digest, recovered: false });
@@ -154,7 +154,11 @@ fn an_epoch_confirms_no_read_of_a_member_that_holds_its_last_entry() {
     // Only n0 and n1 hold that entry.
     for (reader, is_confirmed) in [(N2, true), (N1, false)] {
         let (mut play, _) = changed();
-        play.ghost.asked(reader, ConnectionId(0), &ClientRequest::ParticipantRead { tag: 1, payload: "".into() });
+        play.ghost.asked(
+            reader,
+            ConnectionId(0),
+            &ClientRequest::new(1, Body::Read { mode: ReadMode::Participant, payload: "".into() }),
+        );
         let (nonce, commit_index) = ((Incarnation(1), 1), Index::ZERO);
         play.sends(N0, PeerMessage::HighWater { nonce, high: Index(2), commit_index, view: view(1, N0) });
         let answer = ClientResponse::Read { tag: 1, revision: Revision(1), payload: "".into() };

@@ -11,7 +11,7 @@ use iosdb_core::{
     ids::{ConnectionId, Digest, DiskNonce, Incarnation},
     interface::{Learned, StepDown},
     journal::{Identity, RecoveredEntry},
-    message::{Hello, Promise, PromiseEntry, Refusal, RequestKey, Unknown},
+    message::{Hello, Promise, PromiseEntry, ReadMode, Refusal, RequestKey, Unknown},
     quorum::QuorumSpec,
     time::Span,
 };
@@ -217,7 +217,11 @@ fn an_ordinary_run_violates_nothing_and_every_oracle_checks_it() {
     play.executes(N0, 1, 0, 1);
     play.applies(N0, 1, mine, Span::millis(1), 7);
     play.answers(N0, 1, 1);
-    play.ghost.asked(N0, ConnectionId(0), &ClientRequest::Read { tag: 1, payload: "".into() });
+    play.ghost.asked(
+        N0,
+        ConnectionId(0),
+        &ClientRequest::new(1, Body::Read { mode: ReadMode::Leader, payload: "".into() }),
+    );
     play.sends(N0, PeerMessage::Heartbeat { view, round: 1, commit_index: Index(1) });
     play.sends(N1, PeerMessage::HeartbeatAck { view, round: 1, incomplete_until: None, checkpoint: None });
     let answer = ClientResponse::Read { tag: 1, revision: Revision(1), payload: "".into() };

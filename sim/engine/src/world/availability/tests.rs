@@ -2,12 +2,18 @@
 
 use super::*;
 use crate::scenario::{Liveness, Scenario};
-use iosdb_core::ids::{Index, SessionId};
+use iosdb_core::{
+    caller::Caller,
+    ids::{Index, SessionId},
+};
 
 type Case = (&'static str, fn(&mut World, Time, NodeId, NodeId));
 
-const QUESTION: ClientRequest =
-    ClientRequest::KeepAlive { tag: 9, session: SessionId { index: Index(1), position: 0 } };
+const QUESTION: ClientRequest = ClientRequest {
+    tag: 9,
+    caller: Caller::ANONYMOUS,
+    body: Body::KeepAlive { session: SessionId { index: Index(1), position: 0 } },
+};
 
 /// A cluster of three that nothing has disturbed for ten seconds, its leader, and another member.
 fn undisturbed() -> (World, NodeId, NodeId) {

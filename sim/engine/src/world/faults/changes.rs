@@ -12,9 +12,8 @@ use crate::{
 use iosdb_core::{
     configuration::{self, Configuration},
     ids::{Epoch, NodeId},
-    level,
     membership::{Edit, Roster},
-    message::ClientRequest,
+    message::{Admin, ClientRequest},
 };
 
 /// The tag of all requests to change the configuration.
@@ -74,6 +73,6 @@ impl World {
         if Configuration::new(change.draft.clone()).is_ok_and(|configuration| !self.budget.admit(configuration)) {
             return;
         }
-        self.ask(node, ClientRequest::ChangeMembers { tag: CHANGE, change: Box::new(change), force });
+        self.ask(node, ClientRequest::new(CHANGE, Admin::ChangeMembers { change: Box::new(change), force }));
     }
 }

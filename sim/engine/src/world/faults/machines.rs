@@ -9,7 +9,11 @@ use crate::{
     },
     world::{World, trace_event::TraceEvent},
 };
-use iosdb_core::{ids::NodeId, interface::Input, message::ClientRequest};
+use iosdb_core::{
+    ids::NodeId,
+    interface::Input,
+    message::{Admin, ClientRequest},
+};
 
 impl Fault for Crash {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
@@ -46,7 +50,7 @@ impl Fault for Transfer {
         }
         world.outcome.counters.count(Counter::TransfersCommanded);
         world.mark_transfer_command(occurrence.node(), self.to);
-        world.ask(occurrence.node(), ClientRequest::Transfer { tag: TRANSFER, to: self.to });
+        world.ask(occurrence.node(), ClientRequest::new(TRANSFER, Admin::Transfer { to: self.to }));
         true
     }
 }

@@ -16,7 +16,7 @@ use iosdb_core::{
     ids::{Epoch, NodeId, NodeSet},
     journal,
     membership::{Edit, Roster, Setting},
-    message::ClientRequest,
+    message::{Admin, ClientRequest},
     quorum::QuorumSpec,
     time::Span,
 };
@@ -70,7 +70,9 @@ impl World {
         }
         if remove.contains(roster.node) {
             match wanted.intersection(members).iter().next() {
-                Some(to) => return self.ask(roster.node, ClientRequest::Transfer { tag: TRANSFER, to: Some(to) }),
+                Some(to) => {
+                    return self.ask(roster.node, ClientRequest::new(TRANSFER, Admin::Transfer { to: Some(to) }));
+                }
                 // A leader does not remove itself, so it stays until one of the new members can take over.
                 None => remove.remove(roster.node),
             }

@@ -13,7 +13,7 @@ use iosdb_checker::history::Outcome;
 use iosdb_core::{
     ids::{Index, NodeId, Sequence, SessionId},
     interface::Input,
-    message::{ClientRequest, ClientResponse, Refusal, RequestKey},
+    message::{Admin, Body, ClientRequest, ClientResponse, ReadMode, Refusal, RequestKey},
     time::Span,
 };
 use iosdb_store::{Operation, request};
@@ -44,15 +44,15 @@ fn questions() -> Vec<ClientRequest> {
     let session = SessionId { index: Index::ZERO, position: 0 };
     let long = request::encode(&[Operation::get(&LONG_KEY)]).expect("it has an operation");
     vec![
-        ClientRequest::Hello { tag: 1 },
-        ClientRequest::Status { tag: 2 },
-        ClientRequest::Report { tag: 3 },
-        ClientRequest::Members { tag: 4 },
-        ClientRequest::Roster { tag: 12 },
-        ClientRequest::KeepAlive { tag: 5, session },
-        ClientRequest::Close { tag: 6, session },
-        ClientRequest::Read { tag: 7, payload: Bytes::from_static(b"nonsense") },
-        ClientRequest::Read { tag: 8, payload: long },
+        ClientRequest::new(1, Body::Hello),
+        ClientRequest::new(2, Admin::Status),
+        ClientRequest::new(3, Admin::Report),
+        ClientRequest::new(4, Body::Members),
+        ClientRequest::new(12, Admin::Roster),
+        ClientRequest::new(5, Body::KeepAlive { session }),
+        ClientRequest::new(6, Body::Close { session }),
+        ClientRequest::new(7, Body::Read { mode: ReadMode::Leader, payload: Bytes::from_static(b"nonsense") }),
+        ClientRequest::new(8, Body::Read { mode: ReadMode::Leader, payload: long }),
     ]
 }
 
@@ -64,7 +64,7 @@ impl World {
             return;
         }
         let Some(request) = self.encoded(request) else { return };
-        self.outcome.marks.saw(&request);
+        self.outcome.marks.saw_request(&request);
         self.check(|ghost| ghost.asked(node, OPERATOR, &request));
         self.availability.asked(node, OPERATOR, &request, self.queue.now());
         self.feed(node, Input::Client { connection: OPERATOR, request }, None);
@@ -101,13 +101,10 @@ impl World {
         let records = self.records.iter().zip(operations).filter(|(_, operation)| answered(operation));
         let mut writes = records.filter_map(|(Record { key, request, .. }, _)| {
             let (session, sequence) = (*key)?;
-            Some(ClientRequest::Write {
-                session,
-                sequence,
-                acked: Sequence(0),
-                timeout: Span::FOREVER,
-                payload: request.clone(),
-            })
+            Some(ClientRequest::new(
+                0,
+                Body::Write { session, sequence, acked: Sequence(0), timeout: Span::FOREVER, payload: request.clone() },
+            ))
         });
         let first = writes.next();
         let last = writes.last();

@@ -1,0 +1,222 @@
+//! The caller of a request: user, network address and program.
+//!
+//! The member that holds the connection sets user and address, so a client cannot forge them. The name of the program
+//! is only a claim of the client. A [`Caller`] is made once for each connection, and shared by its requests. It holds
+//! the same bytes as a [batch](crate::batch) does, so a member that applies a write borrows them as a [`CallerRef`]:
+//!
+//! ```text
+//! length u8, then IP address and port (0, 6 or 18 bytes)     length u8, then the user     the program
+//! ```
+//! The anonymous caller has no bytes.
+
+use alloc::{sync::Arc, vec::Vec};
+use core::{
+    fmt,
+    net::{IpAddr, SocketAddr},
+};
+use serde::{Deserialize, Serialize};
+
+/// Who sends a request. A clone allocates nothing. The default is anonymous.
+#[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(try_from = "Vec<u8>", into = "Vec<u8>")]
+pub struct Caller(Option<Arc<[u8]>>);
+
+/// A borrowed [`Caller`].
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+pub struct CallerRef<'a>(&'a [u8]);
+
+/// The error for a user name that is too long or has control characters. A shortened name might be that of another
+/// user.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct UserNameError;
+
+impl fmt::Display for UserNameError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "a user name has at most {} bytes, and no control characters", Caller::USER_MAX)
+    }
+}
+
+impl core::error::Error for UserNameError {}
+
+impl Caller {
+    pub const ANONYMOUS: Caller = Caller(None);
+    /// The longest user name, in bytes.
+    pub const USER_MAX: usize = 160;
+    /// The longest name of a program, in bytes.
+    pub const PROGRAM_MAX: usize = 64;
+
+    /// A caller of which only the address is known.
+    pub fn at(address: SocketAddr) -> Self {
+        let mut bytes = match address.ip().to_canonical() {
+            IpAddr::V4(ip) => ip.octets().to_vec(),
+            IpAddr::V6(ip) => ip.octets().to_vec(),
+        };
+        bytes.extend_from_slice(&address.port().to_le_bytes());
+        Self::from_parts([&bytes, &[], &[]])
+    }
+
+    /// This caller, authenticated as `user`.
+    pub fn with_user(&self, user: &str) -> Result<Self, UserNameError> {
+        if user.len() > Self::USER_MAX || user.contains(char::is_control) {
+            return Err(UserNameError);
+        }
+        let [address, _, program] = self.borrowed().parts();
+        Ok(Self::from_parts([address, user.as_bytes(), program]))
+    }
+
+    /// This caller with the name of its program. The name appears in logs and terminals, so it is cut to
+    /// [`Caller::PROGRAM_MAX`] bytes, and each byte that is not printable ASCII becomes `?`.
+    #[must_use]
+    pub fn with_program(&self, name: impl AsRef<[u8]>) -> Self {
+        let printable = |byte: &u8| if matches!(byte, b' '..=b'~') { *byte } else { b'?' };
+        let program: Vec<u8> = name.as_ref().iter().take(Self::PROGRAM_MAX).map(printable).collect();
+        let [address, user, _] = self.borrowed().parts();
+        Self::from_parts([address, user, &program])
+    }
+
+    #[inline]
+    pub fn borrowed(&self) -> CallerRef<'_> {
+        CallerRef(self.0.as_deref().unwrap_or_default())
+    }
+
+    fn from_parts([address, user, program]: [&[u8]; 3]) -> Self {
+        if address.is_empty() && user.is_empty() && program.is_empty() {
+            return Self::ANONYMOUS;
+        }
+        Self(Some([&[address.len() as u8], address, &[user.len() as u8], user, program].concat().into()))
+    }
+}
+
+impl<'a> CallerRef<'a> {
+    /// The authenticated user: the identity in the client's TLS certificate.
+    pub fn user(self) -> Option<&'a str> {
+        text(self.parts()[1])
+    }
+
+    /// The address from which the client has connected to its member.
+    pub fn address(self) -> Option<SocketAddr> {
+        let (ip, port) = self.parts()[0].split_last_chunk()?;
+        let ip = <[u8; 4]>::try_from(ip).map(IpAddr::from).or(<[u8; 16]>::try_from(ip).map(IpAddr::from));
+        Some(SocketAddr::new(ip.ok()?, u16::from_le_bytes(*port)))
+    }
+
+    /// The name that the client's program has given itself. Nothing proves it.
+    pub fn program(self) -> Option<&'a str> {
+        text(self.parts()[2])
+    }
+
+    #[inline]
+    pub fn is_anonymous(self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn to_caller(self) -> Caller {
+        Caller((!self.is_anonymous()).then(|| self.0.into()))
+    }
+
+    /// The caller in a batch. All methods accept any bytes, so a batch is not checked for each caller in it.
+    #[inline]
+    pub(crate) fn from_bytes(bytes: &'a [u8]) -> Self {
+        Self(bytes)
+    }
+
+    /// The encoded form: at most 255 bytes.
+    #[inline]
+    pub(crate) fn bytes(self) -> &'a [u8] {
+        self.0
+    }
+
+    fn parts(self) -> [&'a [u8]; 3] {
+        let split = |bytes: &'a [u8]| {
+            let (length, rest) = bytes.split_first()?;
+            rest.split_at_checked(usize::from(*length))
+        };
+        let (address, rest) = split(self.0).unwrap_or_default();
+        let (user, program) = split(rest).unwrap_or_default();
+        [address, user, program]
+    }
+}
+
+fn text(bytes: &[u8]) -> Option<&str> {
+    str::from_utf8(bytes).ok().filter(|text| !text.is_empty())
+}
+
+impl TryFrom<Vec<u8>> for Caller {
+    type Error = &'static str;
+
+    fn try_from(bytes: Vec<u8>) -> Result<Self, Self::Error> {
+        if bytes.len() <= u8::MAX.into() { Ok(CallerRef(&bytes).to_caller()) } else { Err("the caller is too long") }
+    }
+}
+
+impl From<Caller> for Vec<u8> {
+    fn from(caller: Caller) -> Self {
+        caller.borrowed().0.to_vec()
+    }
+}
+
+/// `user@address (program)`, without the parts that are unknown.
+impl fmt::Display for CallerRef<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (self.user(), self.address()) {
+            (Some(user), Some(address)) => write!(f, "{user}@{address}")?,
+            (Some(user), None) => f.write_str(user)?,
+            (None, Some(address)) => write!(f, "{address}")?,
+            (None, None) => f.write_str("anonymous")?,
+        }
+        self.program().map_or(Ok(()), |program| write!(f, " ({program})"))
+    }
+}
+
+impl fmt::Debug for CallerRef<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+impl fmt::Display for Caller {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(&self.borrowed(), f)
+    }
+}
+
+impl fmt::Debug for Caller {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use alloc::string::ToString;
+
+    fn at(address: &str) -> Caller {
+        Caller::at(address.parse().unwrap())
+    }
+
+    #[test]
+    fn parts_read_back() {
+        let ada = at("10.0.0.7:4100").with_program("ios").with_user("ada").unwrap();
+        assert_eq!(ada.to_string(), "ada@10.0.0.7:4100 (ios)");
+        assert_eq!(at("[::ffff:10.0.0.7]:1"), at("10.0.0.7:1"));
+        assert_eq!(at("[fe80::1]:9").to_string(), "[fe80::1]:9");
+        assert_eq!(Caller::ANONYMOUS.with_program(""), Caller::ANONYMOUS);
+    }
+
+    #[test]
+    fn lengths_are_bounded_and_a_user_is_never_shortened() {
+        let longest = at("[fe80::1]:9").with_user(&"u".repeat(Caller::USER_MAX)).unwrap().with_program([0x1b; 999]);
+        assert!(longest.borrowed().bytes().len() <= 255);
+        assert_eq!(longest.borrowed().program(), Some(&*"?".repeat(Caller::PROGRAM_MAX)));
+        assert_eq!(longest.with_user(&"u".repeat(Caller::USER_MAX + 1)), Err(UserNameError));
+        assert_eq!(longest.with_user("a\nb"), Err(UserNameError));
+    }
+
+    #[test]
+    fn malformed_bytes_have_no_parts() {
+        for bytes in [&[9][..], &[1, 1, 7], &[0, 1, 0xff, 0xff]] {
+            assert_eq!(CallerRef::from_bytes(bytes).to_string(), "anonymous");
+        }
+    }
+}

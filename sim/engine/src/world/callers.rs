@@ -1,0 +1,89 @@
+//! The callers of simulated writes, and the check that each write keeps its own through forwarding, retries and
+//! restarts.
+//!
+//! The caller is a function of session and sequence number. So one session has several callers, as in the gateway, and
+//! the check needs no memory.
+
+use super::World;
+use crate::oracle::Oracle;
+use iosdb_core::{
+    batch::{Batch, Command},
+    caller::Caller,
+    ids::{NodeId, Sequence, SessionId},
+    interface::Input,
+    message::{Body, ClientRequest, PeerMessage},
+};
+use std::sync::LazyLock;
+
+static CALLERS: LazyLock<[Caller; 4]> = LazyLock::new(|| {
+    let at = |address: &str| Caller::at(address.parse().expect("it is an address"));
+    let ada = at("10.0.0.1:4000").with_user("ada").expect("it is short");
+    [Caller::ANONYMOUS, ada.with_program("ios"), ada, at("[fe80::2]:4001").with_program("grpc-go/1.59.0")]
+});
+
+/// Two writes in a row have the same caller, so that batches have neighbours that share one.
+fn caller_of(session: SessionId, sequence: Sequence) -> &'static Caller {
+    let number = (session.index.0 ^ u64::from(session.position)).wrapping_add(sequence.0 / 2);
+    &CALLERS[(number % CALLERS.len() as u64) as usize]
+}
+
+/// Sets the caller of a write that arrives at a member.
+pub(super) fn identify(mut input: Input) -> Input {
+    if let Input::Client {
+        request: ClientRequest { caller, body: Body::Write { session, sequence, .. }, .. }, ..
+    } = &mut input
+    {
+        *caller = caller_of(*session, *sequence).clone();
+    }
+    input
+}
+
+/// Describes the first write in a batch that has another caller than it was sent with.
+fn wrong_caller(batch: &Batch) -> Option<String> {
+    batch.calls().find_map(|(found, command)| {
+        let Command::Request { session, sequence, .. } = command else { return None };
+        let sent = caller_of(session, sequence).borrowed();
+        (found != sent).then(|| format!("write {sequence} of session {session} with the caller {found}, not {sent}"))
+    })
+}
+
+impl World {
+    /// Checks the batches in a message. Members execute the same bytes, which the ghost checks by their digest.
+    pub(super) fn check_callers(&mut self, from: NodeId, message: &PeerMessage) {
+        let wrong = match message {
+            PeerMessage::Accept { batch, .. }
+            | PeerMessage::Delegate { batch, .. }
+            | PeerMessage::Forward { batch, .. } => wrong_caller(batch),
+            PeerMessage::Entries { entries, .. } => entries.iter().find_map(|(_, batch)| wrong_caller(batch)),
+            _ => None,
+        };
+        if let Some(wrong) = wrong {
+            self.report_violation(Oracle::Encoding, format!("{from} sends {wrong}"));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use iosdb_core::{
+        batch::{BatchBuilder, Stamp},
+        ids::Index,
+        time::Time,
+    };
+
+    #[test]
+    fn a_lost_caller_is_found() {
+        let (session, sequence) = (SessionId { index: Index(1), position: 0 }, Sequence(1));
+        let check = |caller: &Caller| {
+            let mut batch = BatchBuilder::default();
+            batch.push_call(
+                caller.borrowed(),
+                &Command::Request { session, sequence, acked: Sequence(0), payload: "".into() },
+            );
+            wrong_caller(&batch.finish(Stamp::of_nobody(Time::ZERO)))
+        };
+        assert_eq!(check(caller_of(session, sequence)), None);
+        assert!(check(&Caller::ANONYMOUS).unwrap().contains("anonymous, not ada@10.0.0.1:4000 (ios)"));
+    }
+}
