@@ -1,6 +1,6 @@
 //! The members of a cluster as an operator sees them, and the changes that an operator asks for.
 //!
-//! Every change is a read-modify-write of the whole configuration: read the [`Roster`] of the leader, apply an
+//! Every change is a read-modify-write of the whole configuration: read the [`Roster`] of a member, apply an
 //! [`Edit`], and send the resulting [`Change`] with the number of the next epoch. So of two operators one wins, and a
 //! repeated edit finds that nothing is left to do. `ios member`, `ios cluster`, the member calls of etcd and the
 //! simulator all edit with this module.
@@ -165,6 +165,20 @@ impl fmt::Display for EditError {
 
 impl core::error::Error for EditError {}
 
+/// The state of a change, as a roster shows it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Progress {
+    /// It may still take effect.
+    Pending,
+    /// It is in force. If it names the disks, the first entry of its epoch is committed too, so that the disks of
+    /// removed members may be destroyed.
+    Done,
+    /// Another change has begun its epoch, so it never takes effect.
+    Lost,
+    /// Later changes hide whether it took effect.
+    Unknown,
+}
+
 impl Roster {
     /// The change that carries out `edit`, or `None` if the cluster is like that already.
     pub fn edited(&self, edit: &Edit) -> Result<Option<Change>, EditError> {
@@ -193,6 +207,18 @@ impl Roster {
     /// The change that begins the next epoch, and names all disks and addresses. It leaves everything as it is.
     pub fn as_change(&self) -> Change {
         Change { draft: self.in_force.draft.clone(), ..self.change_to(&self.voters) }
+    }
+
+    /// What has become of a change that was sent to the leader.
+    pub fn progress_of(&self, change: &Change) -> Progress {
+        let InForce { epoch, first, .. } = self.in_force;
+        match self.shows(change) {
+            _ if epoch < change.epoch => Progress::Pending,
+            true if change.disks.is_empty() || self.commit_index >= first => Progress::Done,
+            true => Progress::Pending,
+            false if epoch == change.epoch => Progress::Lost,
+            false => Progress::Unknown,
+        }
     }
 
     /// Whether the configuration in force is that of `change`. The node may know further addresses.

@@ -151,6 +151,13 @@ impl<P: Display> Display for PeerMessage<P> {
                 write!(f, "Forward {} {batch}", Nonce(nonce))?;
                 flag(f, "urgent", terms.is_urgent)
             }
+            PeerMessage::ForwardChange(request) => {
+                write!(f, "ForwardChange {} epoch={}", Nonce(&request.nonce), request.change.epoch)
+            }
+            PeerMessage::ChangeAnswer { nonce, refusal } => {
+                write!(f, "ChangeAnswer {}", Nonce(nonce))?;
+                flag(f, "refused", refusal.is_some())
+            }
             PeerMessage::Forwarded { nonce, outcome } => write!(f, "Forwarded {} {outcome}", Nonce(nonce)),
             PeerMessage::HighWaterAsk { nonce } => write!(f, "HighWaterAsk {}", Nonce(nonce)),
             PeerMessage::HighWater { nonce: (incarnation, counter), high, commit_index, view } => {

@@ -128,7 +128,8 @@ pub enum Admin {
         to: Option<NodeId>,
     },
     /// Asks the leader to change the configuration. The response is [`ClientResponse::Done`] once the leader is about
-    /// to propose it. Whether it takes effect shows in the roster.
+    /// to propose it. Whether it takes effect shows in the roster. A follower forwards it if it forwards writes. After
+    /// [`Refusal::Deposed`] the outcome is unknown; every other refusal is final.
     ChangeMembers {
         change: Box<Change>,
         /// Accepts that the cluster stops if a new disk fails.

@@ -15,7 +15,7 @@ pub use client::{
     InForce, ReadMode, Refusal, RequestKey, is_address,
 };
 pub use peer::{
-    AcceptDigest, ForwardOutcome, ForwardTerms, Hello, LinkRefusal, PeerMessage, Probe, Promise, PromiseEntry,
-    Standing, Unknown,
+    AcceptDigest, ForwardOutcome, ForwardTerms, ForwardedChange, Hello, LinkRefusal, PeerMessage, Probe, Promise,
+    PromiseEntry, Standing, Unknown,
 };
 pub use report::{Alarm, AlarmKind, Certificate, Filled, Host, Launch, Refusals, Report, Role, Status, Storage, Usage};

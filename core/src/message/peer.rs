@@ -2,6 +2,8 @@
 
 use crate::{
     batch::Batch,
+    caller::Caller,
+    configuration::Change,
     ids::{ClusterId, Digest, DiskNonce, Epoch, Incarnation, Index, NodeId, View},
     journal::SnapshotSeal,
     level,
@@ -210,6 +212,27 @@ pub enum PeerMessage<P = Batch> {
     Probe(Probe),
     /// Returns a probe, behind all bulk data that the sender has sent before.
     ProbeAck(Probe),
+    /// Asks the leader for a change of the configuration, for a client of the sender.
+    ForwardChange(Box<ForwardedChange>),
+    /// The only answer to a `ForwardChange`.
+    ChangeAnswer {
+        /// From the request.
+        nonce: (Incarnation, u64),
+        /// Why the leader never proposes the change for this request; `None` if it is about to.
+        refusal: Option<Box<str>>,
+    },
+}
+
+/// An operator's request for a change, on its way from a follower to the leader.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ForwardedChange {
+    /// Identifies the request: the sender's incarnation, and the counter of its `Forward` messages.
+    pub nonce: (Incarnation, u64),
+    /// Only the leader of this view takes it.
+    pub view: View,
+    pub caller: Caller,
+    pub change: Box<Change>,
+    pub force: bool,
 }
 
 /// A proposal without its batch.
@@ -378,6 +401,8 @@ impl<P> PeerMessage<P> {
             | PeerMessage::SnapshotChunk { .. }
             | PeerMessage::Forward { .. }
             | PeerMessage::Forwarded { .. }
+            | PeerMessage::ForwardChange(_)
+            | PeerMessage::ChangeAnswer { .. }
             | PeerMessage::ReadIndexAsk { .. }
             | PeerMessage::ReadIndex { .. }
             | PeerMessage::Batches { .. }

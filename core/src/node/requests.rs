@@ -134,7 +134,9 @@ impl<S: Service> Node<S> {
                 Ok(None)
             }
             Admin::ChangeMembers { change, force } => {
-                self.with_turn(out, |replica, turn| replica.change_asked(turn, (connection, tag), &change, force));
+                self.with_turn(out, |replica, turn| {
+                    replica.change_asked(turn, (connection, tag), caller, change, force)
+                });
                 Ok(None)
             }
             Admin::Snapshot { .. } | Admin::SnapshotBlock { .. } if self.replica.has_lost_state() => {

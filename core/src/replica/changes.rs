@@ -2,40 +2,120 @@
 //!
 //! A leader refuses a change after which the cluster might stand still. Safety does not depend on that: a change that
 //! is committed anyway takes effect by the rules of [`super::epochs`], or has none.
+//!
+//! # Forwarding (`ForwardChange`, `ChangeAnswer`)
+//! A follower that [forwards](super::forwarding) a client's writes also forwards its changes. The leader checks them
+//! like those of its own clients.
+//! - *Duplicates.* The message names a view, and its leader takes each message once, by its nonce. It answers only
+//!   then, and no other node answers. So a refusal is final: no other copy can be accepted.
+//! - *Loss, or another leader.* Without an answer in two election timeouts, or when it learns of another view, the
+//!   follower reports that the outcome is unknown. It never sends the message again.
+//! - *Delay.* A change names its epoch, so a late one has no effect after any other change.
 
 use super::{Replica, Role, leader::Leader, transfer::respond, turn::Turn};
 use crate::{
     batch::Batch,
+    caller::Caller,
     configuration::{Change, Configuration},
-    ids::{ConnectionId, DiskNonce, Index, NodeId, NodeSet, View},
-    message::Refusal,
+    ids::{ConnectionId, DiskNonce, Incarnation, Index, NodeId, NodeSet, View},
+    interface::{Ignored, Note},
+    message::{Admin, ForwardedChange, PeerMessage, Refusal},
     time::Time,
 };
 use alloc::{
+    boxed::Box,
     format,
     string::{String, ToString},
 };
 
+const UNDER_WAY: &str = "another change is under way";
+
+/// A change that this follower has forwarded.
+#[derive(Clone, Debug)]
+pub(super) struct SentChange {
+    to: NodeId,
+    nonce: (Incarnation, u64),
+    pub(super) at: Time,
+    /// The connection and the tag of the request.
+    pub(super) client: (ConnectionId, u64),
+}
+
 impl Replica {
     /// An operator asks for a change. If it is accepted, the leader proposes it next. Whether it takes effect shows in
     /// the configuration. With `force`, the new quorums may depend on a new disk.
-    pub fn change_asked(&mut self, turn: &mut Turn, who: (ConnectionId, u64), change: &Change, force: bool) {
-        let result = self.take_change(turn.now, change, force);
-        respond(turn, who, result);
+    pub fn change_asked(
+        &mut self,
+        turn: &mut Turn,
+        client: (ConnectionId, u64),
+        caller: Caller,
+        change: Box<Change>,
+        force: bool,
+    ) {
+        let result = match self.forwards_to().filter(|_| self.forwards_for(client.0)) {
+            _ if matches!(self.role, Role::Leader(_)) => {
+                self.take_change(turn, &change, force).map_err(Refusal::NoChange)
+            }
+            None => Err(self.not_leader()),
+            Some(_) if self.forwards.change.is_some() => Err(Refusal::NoChange(UNDER_WAY.to_string())),
+            Some(to) => {
+                let nonce = (self.incarnation, self.forwards.next_number());
+                self.forwards.change = Some(SentChange { to, nonce, at: turn.now, client });
+                let request = ForwardedChange { nonce, view: self.promised, caller, change, force };
+                return turn.send(NodeSet::only(to), PeerMessage::ForwardChange(Box::new(request)));
+            }
+        };
+        respond(turn, client, result);
     }
 
-    fn take_change(&mut self, now: Time, change: &Change, force: bool) -> Result<(), Refusal> {
-        let Role::Leader(leader) = &self.role else { return Err(self.not_leader()) };
+    /// Takes a change from a follower, unless this node does not lead its view or has seen the message.
+    pub(super) fn change_forwarded(&mut self, turn: &mut Turn, from: NodeId, request: ForwardedChange) {
+        let ForwardedChange { nonce, view, caller, change, force } = request;
+        let latest = match &mut self.role {
+            // Changes travel in one lane with urgent commands, so their numbers arrive in order.
+            Role::Leader(leader) if leader.view == view => {
+                leader.forwarded.entry((from, true)).or_insert((Incarnation(0), 0))
+            }
+            _ => return turn.ignore(Ignored::OldView),
+        };
+        if nonce <= *latest {
+            return turn.ignore(Ignored::Duplicate);
+        }
+        *latest = nonce;
+        let refusal = self.take_change(turn, &change, force).err().map(String::into_boxed_str);
+        turn.note(Note::Admin { caller, request: Box::new(Admin::ChangeMembers { change, force }) });
+        turn.send(NodeSet::only(from), PeerMessage::ChangeAnswer { nonce, refusal });
+    }
+
+    pub(super) fn change_answered(
+        &mut self,
+        turn: &mut Turn,
+        from: NodeId,
+        nonce: (Incarnation, u64),
+        refusal: Option<Box<str>>,
+    ) {
+        match self.forwards.change.take_if(|sent| (sent.to, sent.nonce) == (from, nonce)) {
+            Some(sent) => respond(turn, sent.client, refusal.map_or(Ok(()), |why| Err(Refusal::NoChange(why.into())))),
+            None => turn.ignore(Ignored::Unasked),
+        }
+    }
+
+    /// Lets this leader propose a change next, or says why not.
+    fn take_change(&mut self, turn: &mut Turn, change: &Change, force: bool) -> Result<(), String> {
         let stretch = self.log.history().ahead(self.log.commit_index());
         if change.epoch == self.epoch() && stretch.is_result_of(change) {
             // A repeated request.
             return Ok(());
         }
-        let checked = self.check_change(leader, change).and_then(|changed| {
-            self.check_programs(&changed, change.level)?;
-            self.check_voters(now, leader, &changed, &change.disks, force)
-        });
-        checked.map_err(Refusal::NoChange)?;
+        let changed = self.check_change(self.role.leader(), change)?;
+        self.check_programs(&changed, change.level)?;
+        let members = changed.quorums().members();
+        if !members.contains(self.me) {
+            return Err(match self.transfer_before_removal(turn, members) {
+                Some(to) => format!("{} leads, so it hands over to {to} first; repeat the request", self.me),
+                None => format!("{} leads, and none of the members that stay answers it", self.me),
+            });
+        }
+        self.check_voters(turn.now, self.role.leader(), &changed, &change.disks, force)?;
         self.role.leader_mut().change = Some(Batch::change(change));
         Ok(())
     }
@@ -48,7 +128,7 @@ impl Replica {
             return Err("the leader is changing".to_string());
         }
         if leader.change.is_some() || self.boundary().is_some() || is_changing() {
-            return Err("another change is under way".to_string());
+            return Err(UNDER_WAY.to_string());
         }
         if change.epoch != self.epoch().next() {
             return Err(format!("epoch {} is in force, so {} cannot be the next one", self.epoch(), change.epoch));
@@ -85,9 +165,6 @@ impl Replica {
         force: bool,
     ) -> Result<(), String> {
         let members = changed.quorums().members();
-        if !members.contains(self.me) {
-            return Err(format!("{} leads, so it must hand over first: ios transfer", self.me));
-        }
         let mut new = NodeSet::EMPTY;
         for (id, disk) in members.iter().zip(disks).filter(|(id, disk)| self.links.voter(*id) != Some(**disk)) {
             self.check_new_disk(now, leader, id, *disk)?;

@@ -23,6 +23,8 @@
 use super::{
     Replica, Role,
     admission::{Backlog, Queued, Request, Room, Waiter, refuse, shed},
+    changes::SentChange,
+    transfer::respond,
     turn::Turn,
 };
 use crate::{
@@ -55,6 +57,8 @@ pub(super) struct Forwards {
     waiting: usize,
     /// Everything up to here has been executed.
     applied: Index,
+    /// The change of the configuration that waits for the leader's answer. There is one at a time.
+    pub(super) change: Option<SentChange>,
 }
 
 #[derive(Clone, Debug)]
@@ -78,12 +82,18 @@ struct Placed {
 impl Forwards {
     pub(super) fn new(options: &Options) -> Self {
         let (backlog, sent, placed) = (Backlog::new(options), BTreeMap::new(), BTreeMap::new());
-        Self { backlog, counter: 0, sent, placed, waiting: 0, applied: Index::ZERO }
+        Self { backlog, counter: 0, sent, placed, waiting: 0, applied: Index::ZERO, change: None }
     }
 
     /// Numbers the next messages from here on.
     pub(super) fn number_from(&mut self, number: u64) {
         self.counter = self.counter.max(number);
+    }
+
+    /// The number of the next message.
+    pub(super) fn next_number(&mut self) -> u64 {
+        self.counter += 1;
+        self.counter
     }
 
     #[inline]
@@ -93,13 +103,14 @@ impl Forwards {
 
     #[inline]
     fn is_idle(&self) -> bool {
-        self.waiting == 0 && self.backlog.len() == 0 && self.sent.is_empty()
+        self.waiting == 0 && self.backlog.len() == 0 && self.sent.is_empty() && self.change.is_none()
     }
 
     /// Drops the commands of a closed connection.
     pub(super) fn forget(&mut self, connection: ConnectionId) {
         if !self.is_idle() {
             self.backlog.forget(connection);
+            self.change.take_if(|change| change.client.0 == connection);
             self.remove(|waiter, _, _| waiter.connection() == Some(connection));
         }
     }
@@ -141,6 +152,9 @@ impl Forwards {
         self.backlog.refuse_all(turn, leader);
         for waiter in self.remove(|_, _, _| true) {
             refuse(turn, waiter, Refusal::Deposed { leader });
+        }
+        if let Some(change) = self.change.take() {
+            respond(turn, change.client, Err(Refusal::Deposed { leader }));
         }
         self.sent.clear();
         self.backlog = Backlog::new(options);
@@ -241,6 +255,9 @@ impl Replica {
         let leader = self.following.filter(|leader| *leader != self.me);
         let forwards = &mut self.forwards;
         forwards.backlog.expire(turn);
+        if let Some(change) = forwards.change.take_if(|change| now.since(change.at) >= timeout) {
+            respond(turn, change.client, Err(Refusal::Deposed { leader }));
+        }
         for waiter in forwards.remove(|_, at, _| is_late(at)) {
             refuse(turn, waiter, Refusal::Deposed { leader });
         }

@@ -52,7 +52,7 @@ pub(super) struct Leader {
     pub(super) round: u64,
     pub(super) acks: BTreeMap<NodeId, Ack>,
     pub(super) inflights: BTreeMap<NodeId, Inflights>,
-    /// The latest `Forward` of each follower, for ordinary and for urgent commands.
+    /// The latest `Forward` of each follower, for ordinary commands, and for urgent ones and changes.
     pub(super) forwarded: BTreeMap<(NodeId, bool), (Incarnation, u64)>,
     /// Latency of the peers. Tracked only if the options give a choice of peers to ask.
     pub(super) latency: PeerLatency,

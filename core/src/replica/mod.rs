@@ -318,6 +318,8 @@ impl Replica {
             PeerMessage::ProbeAck(probe) => self.probe_acked(turn, from, probe),
             PeerMessage::Forward { nonce, batch, terms } => self.forward_asked(turn, from, nonce, &batch, &terms),
             PeerMessage::Forwarded { nonce, outcome } => self.forwarded(turn, from, nonce, outcome),
+            PeerMessage::ForwardChange(request) => self.change_forwarded(turn, from, *request),
+            PeerMessage::ChangeAnswer { nonce, refusal } => self.change_answered(turn, from, nonce, refusal),
             PeerMessage::HighWaterAsk { nonce } => self.high_water_asked(turn, from, nonce),
             PeerMessage::HighWater { nonce, high, commit_index, view } => {
                 self.high_water(turn, from, nonce, quorum_read::Reach { high, commit_index, view });

@@ -65,6 +65,13 @@ impl Replica {
         self.requests.backlog.refuse_all(turn, Some(to));
     }
 
+    /// Starts a transfer to the fastest member in `staying`, because a change removes this leader. Returns that member.
+    pub(super) fn transfer_before_removal(&mut self, turn: &mut Turn, staying: NodeSet) -> Option<NodeId> {
+        let to = self.successors(turn.now).find(|id| staying.contains(*id))?;
+        self.hand_over(turn, to, None);
+        Some(to)
+    }
+
     // ---- Commanded by a client.
 
     /// A client commands a transfer. It is answered when the transfer has succeeded or failed.

@@ -165,6 +165,10 @@ impl<P> PeerMessage<P> {
             PeerMessage::Batches { ref batches } => PeerMessage::Batches { batches: try_map_batches(batches, hold)? },
             PeerMessage::Probe(probe) => PeerMessage::Probe(probe),
             PeerMessage::ProbeAck(probe) => PeerMessage::ProbeAck(probe),
+            PeerMessage::ForwardChange(ref request) => PeerMessage::ForwardChange(request.clone()),
+            PeerMessage::ChangeAnswer { nonce, ref refusal } => {
+                PeerMessage::ChangeAnswer { nonce, refusal: refusal.clone() }
+            }
         })
     }
 }

@@ -110,6 +110,8 @@ pub(super) fn peer_messages() -> Vec<PeerMessage> {
 fn later_peer_messages(ask: (Incarnation, u64)) -> Vec<PeerMessage> {
     let (index, digest, commit_index) = (Index(5), Digest(9), Index(4));
     let terms = ForwardTerms { view: VIEW, is_urgent: true, timeouts: vec![0, 7000, u32::MAX] };
+    let caller = Caller::at(([10, 0, 0, 7], 4100).into());
+    let forwarded = ForwardedChange { nonce: ask, view: VIEW, caller, change: Box::new(change()), force: true };
     let probe = Probe { incarnation: ask.0, sent: Time(1 << 40), chosen: index };
     vec![
         PeerMessage::Delegate { view: VIEW, index, batch: batch(3), commit_index },
@@ -144,6 +146,8 @@ fn later_peer_messages(ask: (Incarnation, u64)) -> Vec<PeerMessage> {
         PeerMessage::Batches { batches: vec![(index, batch(2000))] },
         PeerMessage::Probe(probe),
         PeerMessage::ProbeAck(probe),
+        PeerMessage::ForwardChange(Box::new(forwarded)),
+        PeerMessage::ChangeAnswer { nonce: ask, refusal: Some("n2 does not answer".into()) },
     ]
 }
 

@@ -44,7 +44,7 @@ kinds! {
         Hello Refused PreVote PreVoteReply Prepare Promise Reject Accept Accepted Chosen Heartbeat HeartbeatAck Fetch
         Entries Delegate Forward Forwarded HighWaterAsk HighWater Transfer SnapshotAsk SnapshotOffer SnapshotAck
         SnapshotChunk Diverged Released ReadIndexAsk ReadIndex Launched Standing AcceptDigest Missing BatchesAsk Batches
-        Probe ProbeAck
+        Probe ProbeAck ForwardChange ChangeAnswer
     };
     ForwardOutcome { Placed Refused Overloaded Received };
     // Members of simulated clusters have the same configuration and compatible programs, and an empty disk starts only

@@ -195,7 +195,7 @@ fn when(who: Who, event: EventKind, nth: u32, delay: Span) -> Condition {
 
 /// Mostly the leader: the others refuse.
 fn target(draw: &mut Draw, scenario: &Scenario) -> Target {
-    if draw.one_in(8) { draw.node(scenario.cluster.nodes) } else { Target::Leader }
+    if draw.one_in(3) { draw.node(scenario.cluster.nodes) } else { Target::Leader }
 }
 
 /// Soon after a leader has taken over.

@@ -7,7 +7,7 @@ use super::{
 use crate::oracle::Oracle;
 use iosdb_core::{
     batch::{Batch, REQUEST_OVERHEAD},
-    ids::{ConnectionId, Epoch, Index, NodeId, NodeSet, View},
+    ids::{ConnectionId, Epoch, Incarnation, Index, NodeId, NodeSet, View},
     journal::SnapshotSeal,
     message::{ClientResponse, Hello, PeerMessage, Promise, ReadMode, RequestKey},
 };
@@ -86,6 +86,8 @@ impl Ghost {
             PeerMessage::PreVoteReply { .. } | PeerMessage::Reject { .. } => Ok(()),
             PeerMessage::Forward { nonce, batch, .. } => self.batch(node, batch).and(self.asks(node, nonce.1)),
             PeerMessage::ReadIndexAsk { nonce } | PeerMessage::HighWaterAsk { nonce } => self.asks(node, nonce.1),
+            PeerMessage::ForwardChange(request) => self.asks(node, request.nonce.1),
+            PeerMessage::ChangeAnswer { nonce, .. } => self.answers_change(node, to, *nonce),
             PeerMessage::Standing(standing) => self.check_commit_index(node, "Standing", standing.commit_index),
             PeerMessage::SnapshotOffer { seal } => self.offers(node, seal),
             PeerMessage::SnapshotChunk { seal, .. } => self.offers(node, seal),
@@ -258,6 +260,15 @@ impl Ghost {
                 Err((Oracle::Read, format!("{node} says that its log ends at {high}; it has accepted {index} durably")))
             }
         }
+    }
+
+    /// A forwarded change gets one answer in the whole cluster. Otherwise a refusal would not be final.
+    fn answers_change(&mut self, node: NodeId, to: NodeSet, nonce: (Incarnation, u64)) -> Result<(), Finding> {
+        self.checks.count(Oracle::Proposal);
+        if to.difference(self.outcasts).iter().all(|follower| self.answered_changes.insert((follower, nonce))) {
+            return Ok(());
+        }
+        Err((Oracle::Proposal, format!("{node} answers a change that {to} has forwarded for the second time")))
     }
 
     fn batch(&mut self, node: NodeId, batch: &Batch) -> Result<(), Finding> {

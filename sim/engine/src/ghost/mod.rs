@@ -41,7 +41,7 @@ use iosdb_core::{
     options::Options,
     time::{Span, Time},
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A violated property: the oracle and a sentence.
 type Finding = (Oracle, String);
@@ -94,6 +94,8 @@ pub struct Ghost {
     executed: Index,
     stamps: Stamps,
     losses: Losses,
+    /// The forwarded changes that a leader has answered: the follower, and its nonce.
+    answered_changes: BTreeSet<(NodeId, (Incarnation, u64))>,
     /// The number of observed events. It orders any two of them.
     events: u64,
     checks: Checks,
@@ -115,6 +117,7 @@ impl Ghost {
             members: everyone.iter().map(Member::new).collect(),
             remembered: Vec::new(),
             outcasts: NodeSet::EMPTY,
+            answered_changes: BTreeSet::new(),
             led: BTreeMap::new(),
             effects: BTreeMap::new(),
             seals: BTreeMap::new(),

@@ -134,7 +134,7 @@ impl Subject {
             PeerMessage::Reject { view, .. } => (MessageKind::Reject, Some(*view), None),
             PeerMessage::Accept { view, index, .. } => (MessageKind::Accept, Some(*view), Some(*index)),
             PeerMessage::Delegate { view, index, .. } => (MessageKind::Delegate, Some(*view), Some(*index)),
-            PeerMessage::Forward { .. } => (MessageKind::Forward, None, None),
+            PeerMessage::Forward { .. } | PeerMessage::ForwardChange(_) => (MessageKind::Forward, None, None),
             PeerMessage::Transfer { view } => (MessageKind::Transfer, Some(*view), None),
             PeerMessage::Released { view } => (MessageKind::Released, Some(*view), None),
             PeerMessage::ReadIndexAsk { .. } => (MessageKind::ReadIndexAsk, None, None),
@@ -142,7 +142,7 @@ impl Subject {
             PeerMessage::Forwarded { outcome: ForwardOutcome::Placed { index, .. }, .. } => {
                 (MessageKind::Forwarded, None, Some(*index))
             }
-            PeerMessage::Forwarded { .. } => (MessageKind::Forwarded, None, None),
+            PeerMessage::Forwarded { .. } | PeerMessage::ChangeAnswer { .. } => (MessageKind::Forwarded, None, None),
             PeerMessage::AcceptDigest(accept) => (MessageKind::AcceptDigest, Some(accept.view), Some(accept.index)),
             PeerMessage::Missing { view, index, .. } => (MessageKind::Missing, Some(*view), Some(*index)),
             PeerMessage::BatchesAsk { view, .. } => (MessageKind::BatchesAsk, Some(*view), None),

@@ -657,7 +657,8 @@ fn number_of(message: &PeerMessage) -> u64 {
         | PeerMessage::HighWaterAsk { nonce }
         | PeerMessage::HighWater { nonce, .. } => nonce.0.0 << 32 ^ nonce.1,
         PeerMessage::Hello(hello) => hello.incarnation.0,
-        PeerMessage::Forward { nonce, .. } => nonce.0.0 << 32 ^ nonce.1,
+        PeerMessage::ForwardChange(request) => request.nonce.0.0 << 32 ^ request.nonce.1,
+        PeerMessage::Forward { nonce, .. } | PeerMessage::ChangeAnswer { nonce, .. } => nonce.0.0 << 32 ^ nonce.1,
         PeerMessage::Forwarded { nonce, outcome } => nonce.0.0 << 32 ^ nonce.1 ^ (outcome.range().0 as u64) << 48,
         PeerMessage::SnapshotAck { next: number, .. } | PeerMessage::SnapshotChunk { number, .. } => *number,
         _ => 0,

@@ -124,6 +124,16 @@ fn an_acceptance_of_a_lost_disk_is_none_of_the_disk_that_replaces_it() {
 }
 
 #[test]
+fn a_forwarded_change_is_answered_once() {
+    let mut play = Play::led(N0, N1, 1);
+    let answer = |refusal| PeerMessage::ChangeAnswer { nonce: (Incarnation(1), 7), refusal };
+    play.sends(N0, answer(Some("n2 does not answer".into())));
+    play.fine();
+    play.sends(N0, answer(None));
+    play.found(Oracle::Proposal, "for the second time");
+}
+
+#[test]
 fn a_disk_numbers_its_questions_above_those_of_the_disk_that_it_replaces() {
     let mut play = Play::led(N0, N1, 1);
     let asks = |play: &mut Play, number| play.sends(N2, PeerMessage::ReadIndexAsk { nonce: (Incarnation(1), number) });

@@ -2,6 +2,7 @@
 
 use super::{Fault, Occurrence};
 use crate::{
+    choice::Stream,
     outcome::Counter,
     scenario::{
         Target,
@@ -61,10 +62,15 @@ impl World {
         Some(process.node.as_ref().filter(|_| !process.paused)?.roster())
     }
 
-    /// Asks the member with this roster for the change that carries out `edit`, if there is one.
+    /// Asks for the change that carries out `edit`, if there is one. Half of the requests go to any member, which
+    /// forwards them.
     pub(super) fn ask_to_edit(&mut self, roster: &Roster, edit: &Edit, force: bool) {
         if let Ok(Some(change)) = roster.edited(edit) {
-            self.ask_for_change(roster.node, change, force);
+            let words = [self.now().0, u64::from(change.epoch.0)];
+            let members = &roster.in_force.draft.members;
+            let any = members.get(self.choose.u64(Stream::Force, &words) as usize % (2 * members.len()));
+            let is_awake = |id: &&NodeId| !self.processes[usize::from(id.0)].paused;
+            self.ask_for_change(*any.filter(is_awake).unwrap_or(&roster.node), change, force);
         }
     }
 

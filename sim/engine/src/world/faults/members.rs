@@ -1,7 +1,7 @@
 //! Changes of the members: disks join, an operator gives them votes and takes those of others, and removed members
 //! leave.
 
-use super::{Fault, Occurrence, operators::TRANSFER};
+use super::{Fault, Occurrence};
 use crate::{
     choice::Stream,
     coverage::{Mark, sometimes},
@@ -16,7 +16,6 @@ use iosdb_core::{
     ids::{Epoch, NodeId, NodeSet},
     journal,
     membership::{Edit, Roster, Setting},
-    message::{Admin, ClientRequest},
     quorum::QuorumSpec,
     time::Span,
 };
@@ -57,8 +56,7 @@ impl Fault for Members {
 }
 
 impl World {
-    /// The operator's next step towards these members: to start new disks, to move the leadership to a member that
-    /// stays, or to ask for the change.
+    /// The operator's next step towards these members: to start new disks, and to ask for the change.
     fn step_towards(&mut self, roster: &Roster, wanted: NodeSet, force: bool) {
         let members: NodeSet = roster.voters.keys().copied().collect();
         let (add, mut remove) = (wanted.difference(members), members.difference(wanted));
@@ -68,14 +66,9 @@ impl World {
                 self.join(id);
             }
         }
-        if remove.contains(roster.node) {
-            match wanted.intersection(members).iter().next() {
-                Some(to) => {
-                    return self.ask(roster.node, ClientRequest::new(TRANSFER, Admin::Transfer { to: Some(to) }));
-                }
-                // A leader does not remove itself, so it stays until one of the new members can take over.
-                None => remove.remove(roster.node),
-            }
+        if wanted.intersection(members).is_empty() {
+            // The leader hands over to a member that stays, so it stays itself until there is one.
+            remove.remove(roster.node);
         }
         let needs_quorum = roster.in_force.draft.quorum.describes_members() && wanted != members;
         let settings = needs_quorum.then_some(Setting::Quorum(QuorumSpec::Majority)).into_iter().collect();
