@@ -22,9 +22,8 @@
 use crate::{
     caller::{Caller, CallerRef},
     configuration::Change,
-    ids::{Digest, Index, NodeId, Sequence, SessionId, View},
+    ids::{Digest, Index, NodeId, RequestKey, Sequence, SessionId, View},
     level,
-    message::RequestKey,
     time::Time,
 };
 use alloc::{sync::Arc, vec::Vec};

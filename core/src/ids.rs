@@ -354,6 +354,15 @@ impl fmt::Debug for NodeSet {
     }
 }
 
+/// Identifies a request in its response.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub enum RequestKey {
+    /// A number chosen by the client.
+    Tag(u64),
+    /// A write, by its session and sequence number.
+    Write(SessionId, Sequence),
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

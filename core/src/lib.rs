@@ -70,12 +70,14 @@ extern crate alloc;
 #[cfg(test)]
 extern crate std;
 
+mod address;
 pub mod backup;
 pub mod batch;
 pub mod caller;
 pub mod client;
 pub mod configuration;
 pub mod histogram;
+pub mod history;
 pub mod ids;
 pub mod interface;
 pub mod journal;

@@ -7,8 +7,7 @@
 
 use crate::{
     configuration::{Change, Configuration, ConfigurationDraft, ConfigurationError, Lease},
-    ids::{DiskNonce, Index, NodeId, NodeSet},
-    message::{Founded, InForce, is_address},
+    ids::{ClusterId, DiskNonce, Epoch, Index, NodeId, NodeSet},
     quorum::QuorumSpec,
     time::Span,
 };
@@ -16,38 +15,25 @@ use alloc::{collections::BTreeMap, string::String, vec::Vec};
 use core::fmt;
 use serde::{Deserialize, Serialize};
 
-/// The addresses of one member, each as `host:port`, or `None` if it is not known. They are hints for drivers and
-/// clients: safety does not depend on them, because every connection begins with a check of the other end.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Addresses {
-    /// For other members.
-    pub peer: Option<String>,
-    pub client: Option<String>,
-    /// For clients of etcd.
-    pub etcd: Option<String>,
+pub use crate::address::Addresses;
+
+/// The configuration under which a node votes.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct InForce {
+    pub epoch: Epoch,
+    /// The first index that it governs.
+    pub first: Index,
+    pub draft: ConfigurationDraft,
 }
 
-impl Addresses {
-    /// These addresses, with the missing ones taken from `others`.
-    #[must_use]
-    pub fn or(&self, others: &Addresses) -> Addresses {
-        let or = |own: &Option<String>, other: &Option<String>| own.as_ref().or(other.as_ref()).cloned();
-        Addresses {
-            peer: or(&self.peer, &others.peer),
-            client: or(&self.client, &others.client),
-            etcd: or(&self.etcd, &others.etcd),
-        }
-    }
-
-    /// The addresses that are known.
-    pub fn iter(&self) -> impl Iterator<Item = &String> {
-        [&self.peer, &self.client, &self.etcd].into_iter().flatten()
-    }
-
-    /// Whether each of them is short and printable: see [`is_address`].
-    pub fn are_valid(&self) -> bool {
-        self.iter().all(|address| is_address(address))
-    }
+/// The founding of a cluster. A new disk needs to know it to join.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Founded {
+    pub cluster: ClusterId,
+    /// The disks of its first members, in their order.
+    pub disks: Vec<DiskNonce>,
+    /// The hash of the first configuration, and of the backup that the cluster was restored from, if it was.
+    pub genesis: u64,
 }
 
 /// The configuration under which a node votes, with the disks that it knows.
@@ -274,7 +260,6 @@ impl Roster {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::Epoch;
     use alloc::{format, string::ToString, vec};
 
     fn disk(number: u8, host: u8) -> Disk {

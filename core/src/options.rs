@@ -9,10 +9,10 @@ use alloc::{boxed::Box, collections::BTreeMap, format, string::String};
 use core::{fmt, str::FromStr};
 use serde::{Deserialize, Serialize};
 
-pub use crate::journal::{JournalOptions, Persistence, Seal};
-
-/// The largest block of a snapshot in bytes, because a block is sent in the header of a message.
-pub const SNAPSHOT_BLOCK_MAX: u32 = 512 << 10;
+pub use crate::{
+    journal::{JournalOptions, Persistence, Seal},
+    message::SNAPSHOT_BLOCK_MAX,
+};
 
 /// The configuration of a node.
 #[derive(Clone, PartialEq, Eq, Debug)]

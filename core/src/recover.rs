@@ -27,7 +27,8 @@
 
 use crate::{
     Node, NodeConfig, OpenError,
-    configuration::{Configuration, ConfigurationHistory, Stretch},
+    configuration::Configuration,
+    history::{ConfigurationHistory, Stretch},
     ids::{ClusterId, Digest, DiskNonce, Epoch, Index, NodeId, NodeSet, View},
     interface::{DiskError, FileId, ReadDisk},
     journal::{Identity, JournalError, Unsealed, identity_of},

@@ -4,7 +4,8 @@ use crate::member::config;
 use bytes::Bytes;
 use iosdb_core::{
     batch::{BatchBuilder, Command, Stamp},
-    configuration::{Configuration, ConfigurationHistory},
+    configuration::Configuration,
+    history::ConfigurationHistory,
     ids::{Index, Sequence, SessionId},
     options::Seal,
     service::{

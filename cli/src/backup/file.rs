@@ -6,7 +6,8 @@ use crate::{
     output::notice,
 };
 use iosdb_core::{
-    configuration::{Configuration, ConfigurationDraft, ConfigurationHistory},
+    configuration::{Configuration, ConfigurationDraft},
+    history::ConfigurationHistory,
     ids::{ClusterId, LeaseId, NodeId},
     service::{
         Machine, Service,

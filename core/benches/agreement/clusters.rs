@@ -4,7 +4,8 @@ use bytes::Bytes;
 use iosdb_core::{
     Node, NodeConfig,
     batch::Command,
-    configuration::{Configuration, ConfigurationDraft, ConfigurationHistory, Stretch},
+    configuration::{Configuration, ConfigurationDraft},
+    history::{ConfigurationHistory, Stretch},
     ids::{ConnectionId, DiskNonce, Index, NodeId, Sequence, SessionId},
     interface::{Input, Output},
     journal::{self, Journal},

@@ -12,16 +12,15 @@
 //! only once both halves are durable, and the incarnation that opened with it acts only once an update of its own is.
 
 use super::{
-    Identity, JournalError,
+    Identity, JournalError, SnapshotSeal,
     block::{self, BLOCK, Block},
     seal,
-    snapshot::SnapshotSeal,
 };
 use crate::{
     ids::{Epoch, Incarnation, NodeId, OpId},
     interface::{DiskAction, DiskError, FileId, Output, ReadDisk},
     level,
-    options::SNAPSHOT_BLOCK_MAX,
+    message::SNAPSHOT_BLOCK_MAX,
     time::Time,
 };
 use alloc::vec::Vec;

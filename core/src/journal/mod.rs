@@ -115,6 +115,7 @@ mod snapshot;
 mod tests;
 mod writer;
 
+pub use crate::message::SnapshotSeal;
 pub use error::JournalError;
 pub use facts::{Extent, Fact, Witness, contents, extents, facts};
 pub use founding::Founding;
@@ -123,7 +124,7 @@ pub use options::{JournalOptions, Persistence, Seal};
 pub use record::Record;
 pub use seal::{Unsealed, seal};
 pub use segment::segment_bytes_min;
-pub use snapshot::{BlockRead, READS_MAX, SnapshotSeal, checksum};
+pub use snapshot::{BlockRead, READS_MAX, checksum};
 
 use crate::{
     batch::Batch,

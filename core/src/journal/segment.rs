@@ -14,7 +14,7 @@ use super::{
 use crate::{
     ids::{DiskNonce, Incarnation, NodeId, View},
     interface::{DiskAction, FileId},
-    options::JournalOptions,
+    journal::JournalOptions,
 };
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -26,6 +26,7 @@ use super::{Identity, Journal, block::BLOCK};
 use crate::{
     ids::{DiskNonce, Index, NodeId, OpId},
     interface::{DiskAction, DiskError, DiskResult, FileId, Output, ReadDisk},
+    message::SnapshotSeal,
 };
 use alloc::{
     collections::{BTreeMap, VecDeque},
@@ -45,34 +46,6 @@ const READ_ERRORS_MAX: u8 = 3;
 /// Maximum number of obsolete files kept to become the next segments. Snapshots do not end where segments do: for a
 /// while no file is freed, then two at once. If only one were kept, every other segment would be a new file.
 const SPARES_MAX: usize = 2;
-
-/// Identifies a snapshot and proves that it is complete.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub struct SnapshotSeal {
-    /// The last index in the snapshot.
-    pub index: Index,
-    /// Hash of the state in it.
-    pub state_hash: u64,
-    /// Bytes of the stream in each block but the last.
-    pub block: u32,
-    /// Bytes of the whole stream.
-    pub length: u64,
-    /// Checksum over all blocks in order.
-    pub checksum: u64,
-}
-
-impl SnapshotSeal {
-    /// Number of blocks.
-    pub fn blocks(&self) -> u64 {
-        self.length.div_ceil(u64::from(self.block.max(1)))
-    }
-
-    /// Bytes of the stream in block `number`.
-    pub fn bytes_of(&self, number: u64) -> usize {
-        let left = self.length.saturating_sub(number.saturating_mul(u64::from(self.block)));
-        left.min(u64::from(self.block)) as usize
-    }
-}
 
 /// The checksum of a stream after one more block. `before` is the checksum of the blocks before it, 0 at the start.
 pub fn checksum(before: u64, block: &[u8]) -> u64 {

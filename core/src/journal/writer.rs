@@ -8,7 +8,7 @@ use super::{
 use crate::{
     ids::{Digest, Index, OpId, View},
     interface::{DiskAction, FileId, Output},
-    options::Seal,
+    journal::Seal,
     time::Time,
 };
 use alloc::vec::Vec;

@@ -1,15 +1,14 @@
 //! The messages between clients and nodes.
 
-use super::{AlarmKind, Report, Status};
+use super::{AlarmKind, Report, SnapshotSeal, Status};
 use crate::{
     caller::Caller,
-    configuration::{Change, Configuration, ConfigurationDraft},
-    ids::{ClusterId, DiskNonce, Epoch, Index, NodeId, Revision, Sequence, SessionId},
-    journal::SnapshotSeal,
+    configuration::{Change, Configuration},
+    ids::{ClusterId, Index, NodeId, RequestKey, Revision, Sequence, SessionId},
     membership::Roster,
     time::Span,
 };
-use alloc::{boxed::Box, collections::BTreeMap, string::String, vec::Vec};
+use alloc::{boxed::Box, collections::BTreeMap, string::String};
 use bytes::Bytes;
 use core::fmt;
 use serde::{Deserialize, Serialize};
@@ -249,7 +248,7 @@ pub enum ClientResponse<P = Bytes> {
         /// Its cluster; `None` until that is founded.
         cluster: Option<ClusterFacts>,
         /// The client address of each member, as far as this node knows. Only drivers interpret them. See
-        /// [`is_address`].
+        /// [`is_address`](super::is_address).
         members: BTreeMap<NodeId, String>,
     },
     /// The response to `Report`.
@@ -290,25 +289,6 @@ pub enum ClientResponse<P = Bytes> {
         /// Whether it is a write or a registration that is queued or proposed.
         is_pending: bool,
     },
-}
-
-/// The configuration under which a node votes.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct InForce {
-    pub epoch: Epoch,
-    /// The first index that it governs.
-    pub first: Index,
-    pub draft: ConfigurationDraft,
-}
-
-/// The founding of a cluster. A new disk needs to know it to join.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Founded {
-    pub cluster: ClusterId,
-    /// The disks of its first members, in their order.
-    pub disks: Vec<DiskNonce>,
-    /// The hash of the first configuration, and of the backup that the cluster was restored from, if it was.
-    pub genesis: u64,
 }
 
 impl<P> ClientResponse<P> {
@@ -368,24 +348,6 @@ impl ClusterFacts {
 
 /// The tag of a response that a node sends unasked. It is meant for all clients on the connection.
 pub const ANNOUNCEMENT: u64 = 0;
-
-/// The longest address of a member, in bytes: the longest domain name, a colon and a port.
-pub const ADDRESS_MAX: usize = 255 + 6;
-
-/// Whether `text` can be the address of a member: short, and only printable ASCII. It comes from whatever program
-/// answers at an endpoint, and is shown to users.
-pub fn is_address(text: &str) -> bool {
-    (1..=ADDRESS_MAX).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic())
-}
-
-/// Identifies a request in its response.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub enum RequestKey {
-    /// A number chosen by the client.
-    Tag(u64),
-    /// A write, by its session and sequence number.
-    Write(SessionId, Sequence),
-}
 
 /// The reason why a request was refused.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -4,18 +4,22 @@
 //! are generic over the payload: a [`Batch`](crate::batch::Batch) or [`Bytes`](bytes::Bytes) in memory, a length in an
 //! encoded header.
 
-mod address;
 mod client;
 mod peer;
 mod report;
+mod snapshot;
 
-pub use address::{check_address, is_wildcard};
+pub use crate::{
+    address::{ADDRESS_MAX, check_address, is_address, is_wildcard},
+    ids::RequestKey,
+    membership::{Founded, InForce},
+};
 pub use client::{
-    ADDRESS_MAX, ANNOUNCEMENT, Admin, Body, ClientRequest, ClientResponse, ClusterFacts, DurableSnapshot, Founded,
-    InForce, ReadMode, Refusal, RequestKey, is_address,
+    ANNOUNCEMENT, Admin, Body, ClientRequest, ClientResponse, ClusterFacts, DurableSnapshot, ReadMode, Refusal,
 };
 pub use peer::{
     AcceptDigest, ForwardOutcome, ForwardTerms, ForwardedChange, Hello, LinkRefusal, PeerMessage, Probe, Promise,
     PromiseEntry, Standing, Unknown,
 };
 pub use report::{Alarm, AlarmKind, Certificate, Filled, Host, Launch, Refusals, Report, Role, Status, Storage, Usage};
+pub use snapshot::{SNAPSHOT_BLOCK_MAX, SnapshotSeal};

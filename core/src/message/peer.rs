@@ -5,10 +5,9 @@ use crate::{
     caller::Caller,
     configuration::Change,
     ids::{ClusterId, Digest, DiskNonce, Epoch, Incarnation, Index, NodeId, View},
-    journal::SnapshotSeal,
     level,
     membership::Addresses,
-    message::Launch,
+    message::{Launch, SnapshotSeal},
     time::{Span, Time},
 };
 use alloc::{boxed::Box, vec::Vec};

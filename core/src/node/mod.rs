@@ -22,8 +22,9 @@ mod watches;
 use crate::{
     backup::Origin,
     batch::Batch,
-    configuration::{Configuration, ConfigurationHistory, Stretch},
+    configuration::Configuration,
     histogram::Latencies,
+    history::{ConfigurationHistory, Stretch},
     ids::{ConnectionId, Epoch, Index, NodeId, Revision, View},
     interface::{CloseReason, Fault, Ignored, Input, Note, Output, ReadDisk, Timer},
     journal::{Entered, Journal, JournalError, Recovered, SnapshotSeal, Ticket},

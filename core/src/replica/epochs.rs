@@ -1,7 +1,7 @@
 //! Changes of the configuration: how an epoch ends, and how a replica enters the next one.
 //!
 //! A change is an entry of the log that holds the next configuration
-//! ([`ConfigurationHistory`](crate::configuration::ConfigurationHistory)). The old configuration governs one more
+//! ([`ConfigurationHistory`](crate::history::ConfigurationHistory)). The old configuration governs one more
 //! window of entries. The last of them is the *boundary* b. Then a new epoch begins, with views of its own, and so with
 //! an election among its own voters. In each epoch, this is the same protocol as without changes, on its own stretch of
 //! the log. Quorums of different epochs need not intersect.
@@ -60,7 +60,8 @@ use super::{
     turn::{Effect, Turn},
 };
 use crate::{
-    configuration::{Configuration, Stretch},
+    configuration::Configuration,
+    history::Stretch,
     ids::{Epoch, Index, NodeId, NodeSet, View},
     interface::{Ignored, Note, StepDown},
     journal::Entered,

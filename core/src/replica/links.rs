@@ -38,7 +38,7 @@ use super::{
     turn::{Effect, Turn},
 };
 use crate::{
-    configuration::Stretch,
+    history::Stretch,
     ids::{ClusterId, DiskNonce, Epoch, Incarnation, NodeId, NodeSet, View},
     interface::{Fault, Ignored, Note},
     journal::Identity,

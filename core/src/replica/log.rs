@@ -14,7 +14,8 @@
 
 use crate::{
     batch::Batch,
-    configuration::{ConfigurationHistory, WINDOW_MAX},
+    configuration::WINDOW_MAX,
+    history::ConfigurationHistory,
     ids::{Digest, Index, View},
     message::{PromiseEntry, Unknown},
 };

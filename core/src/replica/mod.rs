@@ -80,7 +80,8 @@ mod window;
 
 use crate::{
     batch::Batch,
-    configuration::{Configuration, ConfigurationHistory, Stretch},
+    configuration::Configuration,
+    history::{ConfigurationHistory, Stretch},
     ids::{ClusterId, ConnectionId, Incarnation, Index, NodeId, NodeSet, View},
     interface::{Fault, Ignored, Note, StepDown},
     journal::{Record, Recovered, Ticket},

@@ -35,7 +35,7 @@
 
 use super::{Replica, Role, commit::next_after, turn::Turn};
 use crate::{
-    configuration::ConfigurationHistory,
+    history::ConfigurationHistory,
     ids::{Index, NodeId, NodeSet},
     interface::{Ignored, Note, StepDown},
     journal::{BlockRead, SnapshotSeal},

@@ -10,6 +10,7 @@
 //! A service has no way to fail. Errors are part of its reply.
 
 pub mod capture;
+pub(crate) mod origin;
 pub mod session;
 pub mod snapshot;
 #[cfg(test)]
@@ -19,11 +20,11 @@ pub use capture::Captured;
 pub use session::{Answer, Machine};
 
 use crate::{
-    backup::RestoredLeases,
     caller::CallerRef,
     configuration::Configuration,
     ids::{Index, Revision},
     message::{AlarmKind, Filled, Refusal, Usage},
+    service::origin::RestoredLeases,
     time::Time,
 };
 use alloc::{

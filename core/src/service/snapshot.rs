@@ -17,7 +17,8 @@
 
 use super::{Captured, Machine, Service, session::Counting};
 use crate::{
-    configuration::{Change, Configuration, ConfigurationDraft, ConfigurationHistory},
+    configuration::{Change, Configuration, ConfigurationDraft},
+    history::ConfigurationHistory,
     ids::{DiskNonce, Epoch, Index},
     level,
     membership::Addresses,

@@ -3,7 +3,7 @@
 use crate::{cluster::Cluster, disk::Disk};
 use iosdb_core::{
     backup::{Restoration, RestoredLeases},
-    configuration::ConfigurationHistory,
+    history::ConfigurationHistory,
     ids::{NodeId, OpId},
     journal::SnapshotSeal,
     message::{Admin, ClientRequest, ClientResponse, DurableSnapshot},

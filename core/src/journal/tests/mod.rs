@@ -16,8 +16,8 @@ use crate::{
     configuration::{Configuration, ConfigurationDraft},
     ids::{DiskNonce, Index, NodeId, Sequence, SessionId, View},
     interface::{DiskAction, DiskError, DiskResult, FileId, Output, ReadDisk},
+    journal::{JournalOptions, Persistence, Seal},
     message::Unknown,
-    options::{JournalOptions, Persistence, Seal},
     time::{Span, Time},
 };
 use alloc::{

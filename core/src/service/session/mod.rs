@@ -44,13 +44,14 @@ pub use table::{KEPT_BYTES_MAX, SESSIONS_MAX};
 
 use super::{ANTICIPATED_MAX, Access, Applied, Service, capture::Captured, hash_words, word_bytes};
 use crate::{
-    backup::{DISTANCE, Origin, RestoredLeases},
     batch::{Batch, Command},
     caller::CallerRef,
-    configuration::{Configuration, ConfigurationHistory},
+    configuration::Configuration,
+    history::ConfigurationHistory,
     ids::{Index, Revision, Sequence, SessionId},
     interface::{Note, Output},
     message::Refusal,
+    service::origin::{DISTANCE, Origin, RestoredLeases},
     time::{Span, Time},
 };
 use alloc::vec::Vec;
@@ -205,7 +206,7 @@ impl<S: Service> Machine<S> {
         if let Origin::Waiting { highest } = self.origin
             && let Some(unix_ns) = batch.starts_at()
         {
-            let first = crate::backup::first_number(highest, unix_ns);
+            let first = crate::service::origin::first_number(highest, unix_ns);
             self.origin = Origin::Started { index, first };
             self.service.start_restored(first);
         }

@@ -1,13 +1,17 @@
 //! Restores of a store: the numbers that they continue at, its leases, and what a backup holds.
 
 use crate::{BackupFilter, Keys, Operation, Store, request::encode};
-use alloc::{collections::BTreeSet, vec, vec::Vec};
+use alloc::{
+    collections::BTreeSet,
+    vec, vec::Vec,
+};
 use core::slice;
 use iosdb_core::{
     Node, NodeConfig,
     backup::*,
     batch::{Batch, BatchBuilder, Command, Stamp},
-    configuration::{Configuration, ConfigurationDraft, ConfigurationHistory},
+    configuration::{Configuration, ConfigurationDraft},
+    history::ConfigurationHistory,
     ids::{Index, LeaseId, NodeId, Revision, Sequence, SessionId},
     options::Options,
     ram_disk::RamDisk,

@@ -1,10 +1,11 @@
 //! Tests of snapshots: taken in steps under load, restored, and restored from invalid data.
 
 use crate::{Operation, Store, request::encode};
-use alloc::{vec, vec::Vec};
+use alloc::vec, vec::Vec;
 use iosdb_core::{
     batch::{Batch, BatchBuilder, Command, Stamp},
-    configuration::{Configuration, ConfigurationDraft, ConfigurationHistory},
+    configuration::{Configuration, ConfigurationDraft},
+    history::ConfigurationHistory,
     ids::{Index, NodeId, Sequence, SessionId, View},
     service::{Answer, Machine, Service, snapshot::*},
     time::{Span, Time},

@@ -1,8 +1,51 @@
-//! The syntax of addresses, for everything that accepts one from a user.
+//! The addresses of members, and their syntax, for everything that accepts one from a user.
 
-use super::is_address;
 use alloc::{format, string::String};
 use core::net::{Ipv6Addr, SocketAddr};
+use serde::{Deserialize, Serialize};
+
+/// The addresses of one member, each as `host:port`, or `None` if it is not known. They are hints for drivers and
+/// clients: safety does not depend on them, because every connection begins with a check of the other end.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Addresses {
+    /// For other members.
+    pub peer: Option<String>,
+    pub client: Option<String>,
+    /// For clients of etcd.
+    pub etcd: Option<String>,
+}
+
+impl Addresses {
+    /// These addresses, with the missing ones taken from `others`.
+    #[must_use]
+    pub fn or(&self, others: &Addresses) -> Addresses {
+        let or = |own: &Option<String>, other: &Option<String>| own.as_ref().or(other.as_ref()).cloned();
+        Addresses {
+            peer: or(&self.peer, &others.peer),
+            client: or(&self.client, &others.client),
+            etcd: or(&self.etcd, &others.etcd),
+        }
+    }
+
+    /// The addresses that are known.
+    pub fn iter(&self) -> impl Iterator<Item = &String> {
+        [&self.peer, &self.client, &self.etcd].into_iter().flatten()
+    }
+
+    /// Whether each of them is short and printable: see [`is_address`].
+    pub fn are_valid(&self) -> bool {
+        self.iter().all(|address| is_address(address))
+    }
+}
+
+/// The longest address of a member, in bytes: the longest domain name, a colon and a port.
+pub const ADDRESS_MAX: usize = 255 + 6;
+
+/// Whether `text` can be the address of a member: short, and only printable ASCII. It comes from whatever program
+/// answers at an endpoint, and is shown to users.
+pub fn is_address(text: &str) -> bool {
+    (1..=ADDRESS_MAX).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic())
+}
 
 /// Whether `text` is an address such as `0.0.0.0:8080`: a member can listen on it, but nobody can connect to it.
 pub fn is_wildcard(text: &str) -> bool {

@@ -1,0 +1,246 @@
+//! The configurations that a log determines, and the stretch of it that each one governs.
+
+use crate::{
+    address::Addresses,
+    batch::Batch,
+    configuration::{Change, Configuration},
+    ids::{DiskNonce, Epoch, Index},
+    level,
+};
+use alloc::vec::Vec;
+
+/// The configurations that a prefix of the log determines: the one that governs its last index, and the next one if its
+/// entry lies within the prefix.
+///
+/// An epoch e ends with the first change to epoch e + 1 that it commits. If that is at index i, and the window is W,
+/// then e governs everything up to i + W - 1. Other changes have no effect.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ConfigurationHistory {
+    current: Stretch,
+    next: Option<Stretch>,
+}
+
+/// A configuration, and the stretch of the log that it governs.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Stretch {
+    pub epoch: Epoch,
+    /// The first index.
+    pub first: Index,
+    /// The [level] of the cluster.
+    pub level: u32,
+    pub configuration: Configuration,
+    /// The disk that votes for each member, in their order. Empty while these are the disks that founded the cluster.
+    pub disks: Vec<DiskNonce>,
+    /// The addresses of each member, in their order. Empty until a change names them.
+    pub addresses: Vec<Addresses>,
+}
+
+impl Stretch {
+    /// The stretch with which every log begins.
+    pub fn genesis(configuration: Configuration) -> Self {
+        let (epoch, first, level) = (Epoch::ZERO, Index::ZERO.next(), level::FIRST);
+        Self { epoch, first, level, configuration, disks: Vec::new(), addresses: Vec::new() }
+    }
+
+    /// The stretch from `first` on that `change` leads to, if the change is valid after this one.
+    fn followed_by(&self, change: Change, first: Index) -> Option<Stretch> {
+        let configuration = self.configuration.changed_by(&change).ok()?;
+        let Change { epoch, level, disks, addresses, .. } = change;
+        let disks = if disks.is_empty() { self.disks.clone() } else { disks };
+        let addresses = if addresses.is_empty() { self.addresses.clone() } else { addresses };
+        Some(Stretch { epoch, first, level: level.max(self.level), configuration, disks, addresses })
+    }
+
+    /// Whether it has everything that `change` names.
+    pub fn is_result_of(&self, change: &Change) -> bool {
+        (self.epoch, self.configuration.draft()) == (change.epoch, &change.draft)
+            && self.level >= change.level
+            && (change.disks.is_empty() || self.disks == change.disks)
+            && (change.addresses.is_empty() || self.addresses == change.addresses)
+    }
+
+    fn as_change(&self) -> Change {
+        let Self { epoch, level, configuration, disks, addresses, .. } = self.clone();
+        Change { epoch, level, draft: configuration.draft().clone(), disks, addresses }
+    }
+}
+
+impl ConfigurationHistory {
+    /// The history of an empty log.
+    pub fn new(genesis: Configuration) -> Self {
+        Self { current: Stretch::genesis(genesis), next: None }
+    }
+
+    /// Adds the committed batch after the prefix, at `index`.
+    #[inline]
+    pub fn see(&mut self, index: Index, batch: &Batch) {
+        if self.next.is_some() || batch.is_change() {
+            self.see_change(index, batch);
+        }
+    }
+
+    #[cold]
+    fn see_change(&mut self, index: Index, batch: &Batch) {
+        if let Some(next) = self.next.take_if(|next| next.first <= index) {
+            self.current = next;
+        }
+        if self.next.is_none()
+            && let Some(change) = batch.changes_to()
+            && change.epoch == self.current.epoch.next()
+        {
+            self.next = self.current.followed_by(change, index.plus(self.current.configuration.window()));
+        }
+    }
+
+    /// The configuration of the epoch that begins right after `last`, the last index of the prefix, if one does.
+    #[inline]
+    pub fn beginning_after(&self, last: Index) -> Option<&Configuration> {
+        self.next.as_ref().filter(|next| next.first == last.next()).map(|next| &next.configuration)
+    }
+
+    /// The stretch to which the index after the prefix belongs. `last` is the last index of the prefix.
+    #[inline]
+    pub fn ahead(&self, last: Index) -> &Stretch {
+        self.next.as_ref().filter(|next| next.first == last.next()).unwrap_or(&self.current)
+    }
+
+    /// The last index of `epoch`, if this prefix tells.
+    #[inline]
+    pub fn end_of(&self, epoch: Epoch) -> Option<Index> {
+        let after = if self.current.epoch > epoch { Some(&self.current) } else { self.next.as_ref() };
+        after.filter(|after| after.epoch > epoch).map(|after| after.first.minus(1))
+    }
+
+    /// The content for a snapshot: each configuration with its first index.
+    pub fn parts(&self) -> Vec<(Index, Change)> {
+        let stretches = [Some(&self.current), self.next.as_ref()].into_iter().flatten();
+        stretches.map(|stretch| (stretch.first, stretch.as_change())).collect()
+    }
+
+    /// The latest configuration that the prefix determines.
+    pub fn latest(&self) -> &Configuration {
+        &self.next.as_ref().unwrap_or(&self.current).configuration
+    }
+
+    /// The [level] of the cluster.
+    pub fn level(&self) -> u32 {
+        self.next.as_ref().unwrap_or(&self.current).level
+    }
+
+    /// The history of another cluster that was founded with the latest configuration in these parts.
+    pub fn of_latest(parts: Vec<(Index, Change)>) -> Option<ConfigurationHistory> {
+        let (_, Change { draft, .. }) = parts.into_iter().last()?;
+        Configuration::new(draft).ok().map(Self::new)
+    }
+
+    /// The history with these parts, if the cluster with the first configuration `genesis` can have it.
+    pub fn from_parts(genesis: &Configuration, parts: Vec<(Index, Change)>) -> Option<ConfigurationHistory> {
+        let genesis = Stretch::genesis(genesis.clone());
+        let mut stretches = parts.into_iter().map(|(first, change)| match change.epoch {
+            Epoch::ZERO => (first == genesis.first && change == genesis.as_change()).then(|| genesis.clone()),
+            _ => genesis.followed_by(change, first),
+        });
+        let current = stretches.next()??;
+        let next = stretches.next().map_or(Some(None), |next| next.map(Some))?;
+        let ordered = next.as_ref().is_none_or(|next| next.first > current.first);
+        (ordered && stretches.next().is_none()).then_some(Self { current, next })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        configuration::{ConfigurationDraft, ConfigurationError},
+        ids::NodeId,
+    };
+    use alloc::{string::ToString, vec};
+
+    /// A log of no-ops with changes of the window at some indexes.
+    fn history(changes: &[(u64, u32, u64)], length: u64) -> ConfigurationHistory {
+        let draft = |window| ConfigurationDraft { window, ..Default::default() };
+        let mut history = ConfigurationHistory::new(Configuration::new(draft(4)).unwrap());
+        for index in 1..=length {
+            let change = changes.iter().find(|(at, ..)| *at == index);
+            let batch =
+                change.map(|(_, epoch, window)| Batch::change(&Change::of_settings(Epoch(*epoch), draft(*window))));
+            history.see(Index(index), &batch.unwrap_or(Batch::noop()));
+        }
+        history
+    }
+
+    #[test]
+    fn an_epoch_ends_one_window_after_the_first_change_to_the_next() {
+        let changes = [(3, 2, 9), (5, 1, 2), (6, 1, 7), (7, 2, 8), (10, 2, 1)];
+        let check = |length, (epoch, first, window), end| {
+            let history = history(&changes, length);
+            let Stretch { epoch: found, first: from, configuration, .. } = history.ahead(Index(length));
+            assert_eq!((found.0, from.0, configuration.window()), (epoch, first, window), "after {length}");
+            assert_eq!(history.end_of(*found), end, "after {length}");
+            let genesis = Configuration::new(ConfigurationDraft { window: 4, ..Default::default() }).unwrap();
+            assert_eq!(ConfigurationHistory::from_parts(&genesis, history.parts()), Some(history));
+        };
+        check(4, (0, 1, 4), None);
+        check(5, (0, 1, 4), Some(Index(8)));
+        check(7, (0, 1, 4), Some(Index(8)));
+        check(8, (1, 9, 2), None);
+        check(9, (1, 9, 2), None);
+        check(10, (1, 9, 2), Some(Index(11)));
+        check(11, (2, 12, 1), None);
+        assert_eq!(history(&changes, 12).end_of(Epoch(0)), Some(Index(11)), "it ended there at the latest");
+    }
+
+    #[test]
+    fn a_change_keeps_what_the_cluster_was_founded_with() {
+        let genesis = Configuration::new(ConfigurationDraft::default()).unwrap();
+        let error = |draft, disks: &[u128]| {
+            let disks: Vec<DiskNonce> = disks.iter().copied().map(DiskNonce).collect();
+            genesis.changed_to(draft, &disks).unwrap_err().to_string()
+        };
+        assert!(error(ConfigurationDraft { window: 0, ..Default::default() }, &[1]).contains("window 0"));
+        assert!(error(ConfigurationDraft::default(), &[1, 2]).contains("each member needs a disk"));
+        let parts = |draft| {
+            let change = Change::of_settings(Epoch::ZERO, draft);
+            ConfigurationHistory::from_parts(&genesis, vec![(Index(1), change)])
+        };
+        assert!(parts(ConfigurationDraft::default()).is_some());
+        assert_eq!(parts(ConfigurationDraft { window: 9, ..Default::default() }), None, "of another cluster");
+    }
+
+    #[test]
+    fn disks_and_the_level_stay_until_a_change_names_others() {
+        let mut history = history(&[], 4);
+        for (epoch, disks, expected) in [(1, vec![], vec![]), (2, vec![7], vec![7]), (3, vec![], vec![7])] {
+            let last = history.ahead(Index(u64::MAX - 1)).first.0 + 9 * epoch;
+            let disks = disks.into_iter().map(DiskNonce).collect();
+            let draft = ConfigurationDraft { window: 4, ..Default::default() };
+            let level = if epoch == 2 { 2 } else { 1 };
+            history.see(
+                Index(last),
+                &Batch::change(&Change { level, disks, ..Change::of_settings(Epoch(epoch as u32), draft) }),
+            );
+            let expected: Vec<DiskNonce> = expected.into_iter().map(DiskNonce).collect();
+            let level = if epoch > 1 { 2 } else { 1 };
+            assert_eq!((&history.ahead(Index(last + 3)).disks, history.level()), (&expected, level));
+        }
+    }
+
+    #[test]
+    fn other_members_need_disks_and_addresses_and_keep_them_through_later_changes() {
+        let mut history = history(&[], 4);
+        let draft = ConfigurationDraft { members: vec![NodeId(3), NodeId(5)], window: 4, ..Default::default() };
+        let (disks, addresses) = (vec![DiskNonce(3), DiskNonce(5)], vec![Addresses::default(); 2]);
+        let change = Change { disks, addresses, ..Change::of_settings(Epoch(1), draft.clone()) };
+        let error = |change: Change| history.latest().changed_by(&change).unwrap_err();
+        assert_eq!(error(Change { level: 9, ..change.clone() }), ConfigurationError::Level(9));
+        assert_eq!(error(Change { addresses: vec![], ..change.clone() }), ConfigurationError::Addresses);
+        assert_eq!(error(Change { disks: vec![], ..change.clone() }), ConfigurationError::Disks);
+        let other = ConfigurationDraft { application: "counter".to_string(), ..draft.clone() };
+        assert_eq!(error(Change { draft: other, ..change.clone() }), ConfigurationError::OtherApplication);
+        let genesis = history.latest().clone();
+        history.see(Index(5), &Batch::change(&change));
+        history.see(Index(9), &Batch::change(&Change::of_settings(Epoch(2), draft)));
+        assert!(history.ahead(Index(12)).is_result_of(&Change { epoch: Epoch(2), ..change }));
+        assert_eq!(ConfigurationHistory::from_parts(&genesis, history.parts()), Some(history));
+    }
+}
