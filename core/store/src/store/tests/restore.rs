@@ -1,10 +1,7 @@
 //! Restores of a store: the numbers that they continue at, its leases, and what a backup holds.
 
 use crate::{BackupFilter, Keys, Operation, Store, request::encode};
-use alloc::{
-    collections::BTreeSet,
-    vec, vec::Vec,
-};
+use alloc::{collections::BTreeSet, vec, vec::Vec};
 use core::slice;
 use iosdb_core::{
     Node, NodeConfig,

@@ -1,7 +1,7 @@
 //! Tests of snapshots: taken in steps under load, restored, and restored from invalid data.
 
 use crate::{Operation, Store, request::encode};
-use alloc::vec, vec::Vec;
+use alloc::{vec, vec::Vec};
 use iosdb_core::{
     batch::{Batch, BatchBuilder, Command, Stamp},
     configuration::{Configuration, ConfigurationDraft},
