@@ -5,10 +5,7 @@ pub use crate::links::clients::ClientLimits;
 use crate::{
     directory::{Directory, DirectoryError, Owner},
     disk::{Disk, Files, Persistence},
-    etcd::{
-        self, EtcdConfig, EtcdPort,
-        tls::{BadFile, Certificates, TlsFiles},
-    },
+    etcd::{self, EtcdConfig, EtcdPort},
     event_loop::{End, EventLoop, Interfaces, Resources},
     host_info::{self, Elections, HostInfo, Machine},
     http::HttpConfig,
@@ -38,6 +35,7 @@ use iosdb_net::{
     clock::{Clock, unix_ns},
     random,
     timer::Timer,
+    tls::{BadFile, Certificates, TlsFiles},
 };
 use mio::{Interest, Poll, Waker, net::TcpListener};
 use std::{

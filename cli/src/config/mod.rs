@@ -30,7 +30,8 @@ use iosdb_core::{
     time::Span,
 };
 use iosdb_gateway::Version;
-use iosdb_server::{disk::Persistence, etcd::tls::TlsFiles, server::ClientLimits};
+use iosdb_net::tls::TlsFiles;
+use iosdb_server::{disk::Persistence, server::ClientLimits};
 use members::{addresses, check_listen, read_members};
 use std::{collections::BTreeMap, path::Path};
 use values::{ClientsMax, ClientsMemory, LeaseSetting, OptionalPath, StateMax, UnsafePersistence};

@@ -14,6 +14,8 @@ pub mod read_buffer;
 pub mod slab;
 pub mod stream;
 pub mod timer;
+#[cfg(feature = "tls")]
+pub mod tls;
 
 use std::{
     fs::File,

@@ -3,7 +3,7 @@
 //!
 //! This is the driver of an [`iosdb_gateway::Gateway`], which does everything but input and output.
 //! Changes of the members go through [`editor`]. [`http`] answers the requests that are no calls of etcd. With a
-//! certificate, the address for clients of etcd speaks [`tls`].
+//! certificate, the address for clients of etcd speaks TLS.
 //!
 //! *Bounds.* At `connections_max`, a new connection replaces the one without a call that was silent for longest.
 //! There always is one, because the gateway bounds the connections that wait for the cluster. So health checks and
@@ -14,7 +14,6 @@
 mod editor;
 #[cfg(test)]
 mod tests;
-pub mod tls;
 
 use crate::{
     http::{self, Form, HttpConfig, Page, Response},
@@ -33,6 +32,7 @@ use iosdb_core::{
     time::{Span, Time},
 };
 use iosdb_gateway::{Gateway, HttpRequest, HttpRequestId, Limits, Version, browsers::Names};
+use iosdb_net::tls::{Certificates, Session, TlsFiles, TlsStatus};
 use iosdb_net::{
     acceptor::Acceptor,
     log_limiter::LogLimiter,
@@ -46,7 +46,6 @@ use std::{
     sync::atomic::Ordering,
     time::Duration,
 };
-use tls::{Certificates, Session, TlsFiles, TlsStatus};
 
 /// Maximum number of connections at the same time.
 pub(crate) const CONNECTIONS_MAX: usize = 2048;

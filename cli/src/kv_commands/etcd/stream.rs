@@ -4,7 +4,7 @@ use crate::{
     exit::{Exit, Failure},
     kv_commands::arguments::Etcd,
 };
-use iosdb_server::etcd::tls::client_config;
+use iosdb_net::tls::client_config;
 use rustls::{ClientConfig, ClientConnection, StreamOwned, pki_types::ServerName};
 use std::{
     io::{self, ErrorKind, Read, Write},

@@ -10,7 +10,7 @@ mod reload;
 mod tests;
 mod verify;
 
-pub(crate) use reload::{Certificates, TlsStatus};
+pub use reload::{Certificates, TlsStatus};
 
 use certificate::Certificate;
 use provider::{provider, signing_key};
@@ -184,7 +184,7 @@ fn certificates(path: &Path, text: &[u8]) -> Result<Vec<Certificate>, BadFile> {
 }
 
 /// One connection that is encrypted.
-pub(crate) struct Session {
+pub struct Session {
     connection: ServerConnection,
     /// The client has sent something, so it is no probe that only opens the port.
     has_begun: bool,

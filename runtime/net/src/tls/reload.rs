@@ -8,11 +8,11 @@ use super::{
     BadFile, Contents, Loaded, Session, TlsFiles, bad,
     certificate::{Certificate, SERVER_AUTH, date},
 };
-use iosdb_core::time::Time;
-use iosdb_net::{
+use crate::{
     clock::{Clock, unix_ns},
     log_limiter::LogLimiter,
 };
+use iosdb_core::time::Time;
 use rustls::{
     ServerConfig, ServerConnection,
     client::verify_server_name,
@@ -34,7 +34,7 @@ const READ_EVERY: Duration = Duration::from_secs(1);
 
 /// The state of a member's certificates.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct TlsStatus {
+pub struct TlsStatus {
     /// When the certificate in use expires, or an intermediate one before it, in seconds since 1970.
     pub expires: u64,
     /// When that certificate became valid.
@@ -60,7 +60,7 @@ fn lock(shared: &Mutex<Shared>) -> MutexGuard<'_, Shared> {
 }
 
 /// The configuration for new sessions.
-pub(crate) struct Certificates {
+pub struct Certificates {
     needs_client_certificates: bool,
     shared: Arc<Mutex<Shared>>,
     /// Dropping it ends the thread.
