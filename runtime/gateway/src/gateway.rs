@@ -3,13 +3,14 @@
 use crate::{
     browsers::Names,
     calls::{CallEvent, CallOutput, Calls},
+    connection::Connection,
     error,
     ids::{CallId, HttpOrigin, HttpRequestId, StreamId},
     services,
     sessions::{DIRECT, StoreRequest},
     shared_replies::SharedReplies,
     status::MemberStatus,
-    transport::{Connection, Event, OUTPUT_MAX, Protocol},
+    transport::{Event, OUTPUT_MAX, Protocol},
     version::Version,
 };
 use bytes::Bytes;

@@ -1,7 +1,7 @@
 //! The protocol of etcd v3, so that programs which speak it use the store of Ios unchanged.
 //!
 //! There are three layers:
-//! - *Transport*: a [connection](transport) turns bytes into calls, and replies into bytes. There is gRPC over
+//! - *Transport*: a [connection] turns bytes into calls, and replies into bytes. There is gRPC over
 //!   [HTTP/2](http2), and [JSON](exchange) over that and [HTTP/1.1](http1). The libraries behind them, `h2` and
 //!   `hyper`, need no socket and no async runtime either.
 //! - *Calls*: each call is a future over its own inbox ([`calls`]). It has a method, messages of the client, replies,
@@ -22,6 +22,7 @@ pub mod browsers;
 mod calls;
 pub mod client;
 pub mod export;
+mod connection;
 mod error;
 mod exchange;
 mod gateway;

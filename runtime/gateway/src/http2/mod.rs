@@ -1,7 +1,7 @@
 //! One connection: HTTP/2 as a state machine over bytes. A stream has a [`call`] of gRPC or a [`plain`] request, by its
 //! content type: with TLS, curl, browsers and programs in Go choose HTTP/2 for everything.
 //!
-//! `h2` reads from and writes to a [`Pipe`]. [`Connection::advance`] polls it until nothing moves, so its wakers are
+//! `h2` reads from and writes to a [`Pipe`]. [`Protocol::advance`] polls it until nothing moves, so its wakers are
 //! not needed.
 //!
 //! A message is sent only as far as the client's flow control allows, and the rest waits here. `h2` in turn writes
