@@ -19,10 +19,10 @@ x-member: &member
   environment:
     IOS_CONFIG: /etc/ios/ios.toml
     # On all addresses of the container, so that its own probe comes by loopback.
-    IOS_HTTP: 0.0.0.0:12345
+    IOS_LISTEN_CLIENT: 0.0.0.0:8080
   # Healthy once it has a vote and follows a leader. The image has no curl, but bash.
   healthcheck:
-    test: ["CMD", "bash", "-c", "exec 3<>/dev/tcp/127.0.0.1/12345; printf 'GET /readyz HTTP/1.0\\r\\n\\r\\n' >&3; grep -q ' 200 ' <&3"]
+    test: ["CMD", "bash", "-c", "exec 3<>/dev/tcp/127.0.0.1/8080; printf 'GET /readyz HTTP/1.0\\r\\n\\r\\n' >&3; grep -q ' 200 ' <&3"]
     interval: 5s
     timeout: 2s
     start_period: 2m

@@ -20,19 +20,16 @@ data:
     id = 0
     peer = "ios-0.ios:8090"
     client = "ios-0.ios:8080"
-    http = "ios-0.ios:12345"
 
     [[member]]
     id = 1
     peer = "ios-1.ios:8090"
     client = "ios-1.ios:8080"
-    http = "ios-1.ios:12345"
 
     [[member]]
     id = 2
     peer = "ios-2.ios:8090"
     client = "ios-2.ios:8080"
-    http = "ios-2.ios:12345"
 ---
 apiVersion: v1
 kind: Service
@@ -49,8 +46,6 @@ spec:
       port: 8080
     - name: peer
       port: 8090
-    - name: http
-      port: 12345
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -86,25 +81,22 @@ spec:
               value: 0.0.0.0:8080
             - name: IOS_LISTEN_PEER
               value: 0.0.0.0:8090
-            - name: IOS_HTTP
-              value: 0.0.0.0:12345
           ports:
             - containerPort: 8080
+              name: client
             - containerPort: 8090
-            - containerPort: 12345
-              name: http
           # Alive from the start, also while it waits for its cluster or reads gigabytes of state. The other probes
           # only begin after this one.
           startupProbe:
             httpGet:
               path: /livez
-              port: http
+              port: client
             periodSeconds: 1
             failureThreshold: 120
           livenessProbe:
             httpGet:
               path: /livez
-              port: http
+              port: client
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
@@ -112,7 +104,7 @@ spec:
           readinessProbe:
             httpGet:
               path: /readyz
-              port: http
+              port: client
             periodSeconds: 1
             timeoutSeconds: 2
           volumeMounts:

@@ -182,7 +182,7 @@ fn an_expired_certificate_does_not_replace_a_good_one() {
 fn a_member_with_tls_warns_that_its_other_ports_are_open() {
     let mut member = Member::prepare();
     member.start("good", "ca.crt");
-    member.wait_for_log("TLS protects only the port for clients of etcd");
+    member.wait_for_log("TLS protects only the `etcd` address");
     assert!(member.0.log(0).contains(&format!("{},", member.0.client_address(0))));
     let mut check = member.0.command(&["config", "check"]);
     let output = check.envs([("IOS_NODE_ETCD_CERTIFICATE", "a"), ("IOS_NODE_ETCD_KEY", "b")]).output().unwrap();

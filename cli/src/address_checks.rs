@@ -118,7 +118,7 @@ fn check_port(roster: &Roster, id: NodeId, port: Port, address: &str) -> Result<
         Ok(ClientResponse::Members { cluster: Some(its), .. }) if cluster.is_some_and(|ours| ours != its.id) => {
             Err("a member of another cluster answers there".to_owned())
         }
-        Ok(ClientResponse::Members { node, .. }) if (node, port) != (id, Port::Client) => {
+        Ok(ClientResponse::Members { node, .. }) if node != id || port == Port::Peer => {
             Err(format!("it is the `client` port of {node}"))
         }
         Ok(_) => Ok(()),

@@ -341,6 +341,7 @@ fn announce(cluster: &Cluster, members: &Members, config: &Path) -> Result<(), F
              etcd 127.0.0.1:{etcd}  pid {pid}"
         ))?;
     }
+    line("ios, etcdctl and curl each work at all of the addresses clients, http and etcd")?;
     if members.temporary {
         line(format_args!(
             "the data is temporary and removed at the end. To keep it:  {} --data DIR",
@@ -359,10 +360,7 @@ fn announce(cluster: &Cluster, members: &Members, config: &Path) -> Result<(), F
         line(format_args!("ports from {first} on are in use, so clients of etcd need other ones:"))?;
     }
     line(format_args!("for clients of etcd:  export ETCDCTL_API=3 ETCDCTL_ENDPOINTS={endpoints}"))?;
-    line(format_args!(
-        "health over HTTP:  curl 'http://127.0.0.1:{}/readyz?verbose'",
-        cluster.base_port + HTTP_PORT_OFFSET
-    ))
+    line(format_args!("health over HTTP:  curl 'http://127.0.0.1:{}/readyz?verbose'", cluster.base_port))
 }
 
 fn etcd_endpoints(cluster: &Cluster) -> String {

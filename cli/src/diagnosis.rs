@@ -18,7 +18,7 @@ use Check::{Compare, Own};
 use advice::{Advice, replace, replace_in_words, restart, start};
 use iosdb_core::{
     ids::NodeId,
-    message::{Report, Role, Status, Storage},
+    message::{Refusal, Report, Role, Status, Storage},
     time::Span,
 };
 use iosdb_server::conditions::{self, Condition, LAG_MAX, names, unreachable_peers};
@@ -210,6 +210,10 @@ impl Subject<'_> {
 fn silent(member: &Member, error: &str, all: &[Member]) -> Problem {
     if let Some(problem) = addresses::wrong_port(member, error) {
         return problem;
+    }
+    if error == Refusal::NotReady.to_string() {
+        let next = "wait until it has read its data; if that lasts, its log says what it waits for";
+        return ("it is still starting".to_owned(), next.into());
     }
     let reached = |node| statuses(all).any(|status| status.reachable.contains(node));
     if member.node.as_ref().is_some_and(reached) {

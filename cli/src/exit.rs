@@ -74,7 +74,7 @@ impl Failure {
             ServerError::Open { error: OpenError::Diverged(_), .. } => Exit::Divergence,
             ServerError::Open { .. } => Exit::Usage,
             // Not `Usage`: trying again may help, for example once a host name can be resolved.
-            ServerError::Name { .. } | ServerError::Listen { .. } | ServerError::System { .. } => Exit::Error,
+            ServerError::Listen(_) | ServerError::System { .. } => Exit::Error,
         };
         Self::new(exit, error.to_string())
     }

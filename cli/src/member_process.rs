@@ -41,7 +41,9 @@ pub fn start(start: StartOptions<'_>) -> Result<Child, Failure> {
         command.process_group(0);
     }
     // These variables set the addresses of a single member. Inherited by several members, they would collide.
-    ["IOS_HTTP", "IOS_LISTEN_PEER", "IOS_LISTEN_CLIENT"].into_iter().for_each(|name| _ = command.env_remove(name));
+    ["IOS_HTTP", "IOS_ETCD", "IOS_METRICS", "IOS_LISTEN_PEER", "IOS_LISTEN_CLIENT"]
+        .into_iter()
+        .for_each(|name| _ = command.env_remove(name));
     command.envs(environment.iter().map(|(name, value)| (name, value)));
     let spawned = command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(file).spawn();
     spawned.map_err(|error| Failure::system("start a member", error))

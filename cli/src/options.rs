@@ -116,12 +116,15 @@ pub struct Serve {
     /// Listen for clients on this address. They still learn the one in the configuration
     #[arg(long, value_name = "HOST:PORT", env = "IOS_LISTEN_CLIENT", value_parser = address)]
     pub listen_client: Option<String>,
-    /// Serve HTTP on this address: metrics, health, keys and values
+    /// Also serve all clients on this address, as on the client address
     #[arg(long, visible_alias = "listen-http", value_name = "HOST:PORT", env = "IOS_HTTP", value_parser = address)]
     pub http: Option<String>,
-    /// Serve clients of etcd v3 on this address
+    /// Also serve all clients on this address, with TLS if it is configured
     #[arg(long, visible_alias = "listen-etcd", value_name = "HOST:PORT", env = "IOS_ETCD", value_parser = address)]
     pub etcd: Option<String>,
+    /// Serve only health checks and metrics on this address
+    #[arg(long, visible_alias = "listen-metrics", value_name = "HOST:PORT", env = "IOS_METRICS", value_parser = address)]
+    pub metrics: Option<String>,
     /// Stop cleanly when standard input ends, for example when the parent process dies
     #[arg(long)]
     pub until_eof: bool,

@@ -15,13 +15,12 @@ use crate::{
     signals,
 };
 use iosdb_core::{ids::NodeId, interface::Fault};
+use iosdb_net::ListenError;
 use iosdb_server::{
     End,
     directory::{Directory, DirectoryError},
-    etcd::EtcdConfig,
     host_info::memory_limit,
-    http::HttpConfig,
-    server::{self, Server, ServerConfig, ServerError, Stopper},
+    server::{self, ClientPorts, Server, ServerConfig, ServerError, Stopper},
 };
 use iosdb_store::{Limits, Store};
 use std::{
@@ -61,8 +60,8 @@ pub fn write_for_owner(data: &Path, write: impl FnOnce() -> Result<(), ServerErr
 pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, Failure> {
     let mut file = file(global)?;
     let id = member_id(&file, &serve.member, global)?;
-    let Serve { listen_peer: peer, listen_client: client, http, etcd, .. } = serve.clone();
-    let listen = Listen { peer, client, http, etcd };
+    let Serve { listen_peer: peer, listen_client: client, http, etcd, metrics, .. } = serve.clone();
+    let listen = Listen { peer, client, http, etcd, metrics };
     file.listen(id, listen.clone()).map_err(|why| Failure::new(Exit::Usage, why))?;
     exit_on_panic();
     // Before the start, which may take long: process 1 of a container ignores signals without a handler.
@@ -170,7 +169,7 @@ fn start_error(error: ServerError, file: &ClusterFile, command: &ServeCommand<'_
     let next = match &error {
         ServerError::Directory(Missing(_) | Blank(_)) => command.text().map(|text| format!("{text} --init")),
         ServerError::Directory(Formatted(_)) => command.text(),
-        ServerError::Listen { address, error, .. } if error.kind() == io::ErrorKind::AddrInUse => {
+        ServerError::Listen(ListenError::Socket { address, error, .. }) if error.kind() == io::ErrorKind::AddrInUse => {
             Some(find_listener(address.port()))
         }
         _ => None,
@@ -224,20 +223,22 @@ fn config_of(file: &ClusterFile, id: NodeId, data: PathBuf) -> ServerConfig {
         peers.insert(member.id, member.peer.clone());
     }
     let member = file.member(id).expect("checked by the caller");
-    let http = member.listens_for_http();
-    let http = http.map(|address| HttpConfig { address: address.clone(), members: file.http_addresses() });
-    let etcd = member.listens_for_etcd();
-    let etcd = etcd.map(|address| EtcdConfig { address: address.clone(), tls: file.tls.clone() });
+    let clients = ClientPorts {
+        client: member.listens_for_clients().clone(),
+        http: member.listens_for_http().cloned(),
+        etcd: member.listens_for_etcd().cloned(),
+        metrics: member.listens_for_metrics().cloned(),
+        tls: file.tls.clone(),
+        aliases: file.members.iter().filter_map(|member| member.http.clone()).collect(),
+    };
     ServerConfig {
         node: id,
         configuration: file.configuration.clone(),
         options: file.options.clone(),
         peers,
         listen_peers: member.listen.peer.clone(),
-        clients: member.listens_for_clients().clone(),
+        clients,
         limits: file.limits,
-        http,
-        etcd,
         etcd_version: file.etcd_version,
         data,
         persistence: file.persistence,

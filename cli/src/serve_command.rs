@@ -36,8 +36,14 @@ impl ServeCommand<'_> {
             words.push(format!("--config {}", quoted(&absolute_text(config)?)));
         }
         words.push(format!("--data {}", quoted(&absolute_text(self.data)?)));
-        let Listen { peer, client, http, etcd } = self.listen;
-        let flags = [("--listen-peer", peer), ("--listen-client", client), ("--http", http), ("--etcd", etcd)];
+        let Listen { peer, client, http, etcd, metrics } = self.listen;
+        let flags = [
+            ("--listen-peer", peer),
+            ("--listen-client", client),
+            ("--http", http),
+            ("--etcd", etcd),
+            ("--metrics", metrics),
+        ];
         for (flag, address) in flags {
             words.extend(address.as_ref().map(|address| format!("{flag} {}", quoted(address))));
         }

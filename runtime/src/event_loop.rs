@@ -10,25 +10,29 @@
 //! and an idle node answers at once. Messages to peers are sent before the disk operations begin, so that the peers
 //! write to their disks at the same time as this node. Answers to clients are sent before them too, unless there are so
 //! many that the disk would have to wait.
+//!
+//! The loop does not know which protocols clients speak. It exchanges only the values of the [seam](crate::seam) with
+//! the client side.
 
 use crate::{
-    MemberStatus,
+    clients::Clients,
     conditions::{self, Monitor},
     disk::Disk,
-    etcd::EtcdPort,
     host_info::HostInfo,
-    links::{Source, clients::Clients, peers::Peers},
+    links::peers::Peers,
     notes::{NoteLog, log_shortened_heartbeat},
+    seam::{ClientUsage, Detail, Diagnostics, MemberStatus, NodeStatus},
     slow::SlowLog,
+    source::Source,
 };
 use iosdb_core::{
     Node,
     ids::OpId,
     interface::{DiskAction, Fault, Input, Note, Output},
-    message::{ClientResponse, Filled, Host, Refusal, Refusals, Report, RequestKey},
+    message::{ClientResponse, Host, Refusal, Report},
     service::Service,
     time::{Span, Time},
-    wire::{Encoder, FrameError},
+    wire::Encoder,
 };
 use iosdb_net::{
     clock::{Clock, unix_ns, until},
@@ -79,7 +83,6 @@ pub(crate) struct EventLoop<S> {
     timer: Timer,
     pub(crate) peers: Peers,
     pub(crate) clients: Clients,
-    etcd: Option<EtcdPort>,
     pub(crate) disk: Disk,
     pub(crate) stop: Arc<AtomicBool>,
     pub(crate) note_log: NoteLog,
@@ -89,14 +92,6 @@ pub(crate) struct EventLoop<S> {
     /// Requests that the node has refused as overloaded.
     overloaded: u64,
     state: LoopState,
-}
-
-/// The connections of a node, by kind.
-pub(crate) struct Interfaces {
-    pub(crate) peers: Peers,
-    pub(crate) clients: Clients,
-    /// The port for HTTP and clients of etcd, if there is one.
-    pub(crate) etcd: Option<EtcdPort>,
 }
 
 /// The resources of the machine that a node uses.
@@ -117,9 +112,7 @@ struct LoopState {
     out: Vec<Output>,
     operations: Vec<(OpId, DiskAction)>,
     encoder: Encoder,
-    /// Separate from the buffer for clients: payloads from peers stay in the log for long, and would keep the client
-    /// payloads beside them in memory.
-    peer_read_buffer: ReadBuffer,
+    /// Only for peers: their payloads stay in the log for long, and would keep those of clients beside them in memory.
     read_buffer: ReadBuffer,
     /// When the node began to compute the outputs in `out`.
     begun: Time,
@@ -131,20 +124,18 @@ struct LoopState {
 }
 
 impl<S: Service> EventLoop<S> {
-    pub(crate) fn new(node: Node<S>, interfaces: Interfaces, resources: Resources) -> Self {
+    pub(crate) fn new(node: Node<S>, peers: Peers, clients: Clients, resources: Resources) -> Self {
         let state = LoopState {
             inputs: VecDeque::new(),
             out: Vec::new(),
             operations: Vec::new(),
             encoder: Encoder::default(),
-            peer_read_buffer: ReadBuffer::default(),
             read_buffer: ReadBuffer::default(),
             begun: Time::ZERO,
             unsendable: LogLimiter::default(),
             stopping: false,
             blocked: false,
         };
-        let Interfaces { peers, clients, etcd } = interfaces;
         let Resources { clock, poll, timer, disk, stop, note_log, slow, host_info } = resources;
         Self {
             node,
@@ -153,7 +144,6 @@ impl<S: Service> EventLoop<S> {
             timer,
             peers,
             clients,
-            etcd,
             disk,
             stop,
             note_log,
@@ -202,7 +192,6 @@ impl<S: Service> EventLoop<S> {
             Some(self.monitor.deadline()),
             self.peers.deadline(),
             self.clients.deadline(),
-            self.etcd.as_ref().and_then(EtcdPort::deadline),
         ];
         let timeout = if busy {
             Some(Duration::ZERO)
@@ -219,11 +208,8 @@ impl<S: Service> EventLoop<S> {
                 Source::Waker => {}
                 Source::Timer => self.timer.fired(),
                 Source::PeerListener => self.peers.listener_ready(),
-                Source::ClientListener => self.clients.listener_ready(),
                 Source::Peer(number) => self.peers.ready(number, event),
-                Source::Client(number) => self.clients.ready(number, event),
-                Source::WebListener => self.etcd.iter_mut().for_each(EtcdPort::listener_ready),
-                Source::Web(number) => self.etcd.iter_mut().for_each(|etcd| etcd.ready(number, event)),
+                source @ (Source::ClientListener | Source::Client(_)) => self.clients.ready(source, event),
             }
         }
     }
@@ -231,12 +217,12 @@ impl<S: Service> EventLoop<S> {
     /// Collects all inputs for the node.
     fn collect_inputs(&mut self) {
         let now = self.clock.now();
-        let LoopState { inputs, peer_read_buffer, read_buffer, stopping, blocked, .. } = &mut self.state;
+        let LoopState { inputs, read_buffer, stopping, blocked, .. } = &mut self.state;
         if self.node.origin().is_waiting() {
             inputs.push_front(Input::TimeOfDay { unix_ns: unix_ns() });
         }
-        self.peers.turn(now, self.poll.registry(), peer_read_buffer, inputs);
-        self.clients.turn(now, self.poll.registry(), read_buffer, inputs);
+        self.peers.turn(now, self.poll.registry(), read_buffer, inputs);
+        self.clients.receive(now, self.poll.registry(), inputs);
         // A sync may have ended during these reads. Taking its completion now lets the requests just read join the next
         // group commit at once.
         while let Some((op, result)) = self.disk.completed(now) {
@@ -250,35 +236,22 @@ impl<S: Service> EventLoop<S> {
             *stopping = true;
             inputs.push_back(Input::Shutdown);
         }
-        if let Some(etcd) = &mut self.etcd {
-            etcd.turn(now, self.poll.registry(), &mut self.state.read_buffer.scratch);
-        }
-        self.serve_etcd(now);
+        self.publish_status(now);
     }
 
-    /// Lets the clients of etcd go on with what has arrived for them, and answers other requests over HTTP.
-    fn serve_etcd(&mut self, now: Time) {
-        // The answers of the first round leave in the second.
+    /// Gives the client side the status of the node, if it waits for one.
+    fn publish_status(&mut self, now: Time) {
+        // The first round may find requests that need more detail, or leave responses to pass on.
         for _ in 0..2 {
-            let Some(etcd) = &mut self.etcd else { return };
-            if etcd.is_active(now) {
-                let (status, service) = (self.node.status(), self.node.service());
-                let (oldest, usage, storage) = (service.oldest(), service.usage(), self.disk.storage(now));
-                etcd.serve(
-                    now,
-                    iosdb_gateway::MemberStatus { status, oldest, usage, storage, unix_ns: unix_ns() },
-                    &mut self.state.inputs,
-                );
-            }
-            if !etcd.has_requests() {
-                return;
-            }
-            let status = MemberStatus {
-                report: self.report(now),
-                latencies: self.node.latencies().clone(),
-                refusals: self.refusals(),
-            };
-            self.etcd.iter_mut().for_each(|etcd| etcd.answer(now, &status, &mut self.state.inputs));
+            let Some(detail) = self.clients.needs_status(now) else { return };
+            let (status, service) = (self.node.status(), self.node.service());
+            let (oldest, usage, storage) = (service.oldest(), service.usage(), self.disk.storage(now));
+            let member = MemberStatus { status, oldest, usage, storage, unix_ns: unix_ns() };
+            let diagnostics = (detail == Detail::Diagnostics).then(|| {
+                let (latencies, refusals) = (self.node.latencies().clone(), self.usage().refusals);
+                Box::new(Diagnostics { report: self.report(now), latencies, refusals })
+            });
+            self.clients.serve(now, NodeStatus { member, diagnostics }, &mut self.state.inputs);
         }
     }
 
@@ -321,18 +294,17 @@ impl<S: Service> EventLoop<S> {
         if let Some(end) = self.queue_outputs(now) {
             return Some(end);
         }
-        self.serve_etcd(now);
+        self.publish_status(now);
         self.peers.flush(now, &mut self.state.inputs);
         if self.clients.unsent() > DISK_FIRST_ABOVE {
             self.submit_operations(now);
         }
-        self.clients.flush(&mut self.state.inputs);
-        self.etcd.iter_mut().for_each(|etcd| etcd.flush(now));
+        self.clients.flush(now, &mut self.state.inputs);
         self.submit_operations(now);
         if self.monitor.deadline() <= now {
             self.disk.expire_times(now);
             let report = self.report(now);
-            self.monitor.check(now, &report, self.refusals());
+            self.monitor.check(now, &report, self.usage().refusals);
         }
         None
     }
@@ -346,27 +318,23 @@ impl<S: Service> EventLoop<S> {
     /// The report of the node, with everything that only its driver knows.
     fn report(&self, now: Time) -> Report {
         let report = self.node.report();
-        let etcd = self.etcd.as_ref();
-        let memory = [self.clients.memory(), etcd.map_or(Filled::default(), EtcdPort::memory)];
+        let ClientUsage { connections, memory, refusals, certificate } = self.usage();
         let host = Host {
             commit_wait: self.monitor.commit_wait(now, report.status.applied),
-            http_clients: etcd.map_or(Filled::default(), EtcdPort::connections),
-            client_memory: memory.into_iter().max_by_key(|it| it.used * 100 / it.limit.max(1)).unwrap_or_default(),
-            refusals: self.monitor.recent(self.refusals()),
-            certificate: etcd.and_then(EtcdPort::certificate),
-            ..self.host_info.report(now, self.clients.count(), self.disk.times(), self.disk.storage(now))
+            clients: connections,
+            client_memory: memory,
+            refusals: self.monitor.recent(refusals),
+            certificate,
+            ..self.host_info.report(now, self.disk.times(), self.disk.storage(now))
         };
         Report { host, ..report }
     }
 
-    /// The refusals at all ports since the start.
-    fn refusals(&self) -> Refusals {
-        let etcd = self.etcd.as_ref().map_or(Refusals::default(), EtcdPort::refusals);
-        Refusals {
-            requests: etcd.requests + self.overloaded,
-            connections: etcd.connections + self.clients.refused(),
-            out_of_memory: etcd.out_of_memory + self.clients.closed_for_memory(),
-        }
+    /// The usage of the client side, with the node's own refusals added.
+    fn usage(&self) -> ClientUsage {
+        let mut usage = self.clients.usage();
+        usage.refusals.requests += self.overloaded;
+        usage
     }
 
     /// Distributes the node's outputs to the queues of connections and disk. Returns an end if the node stopped or
@@ -374,36 +342,20 @@ impl<S: Service> EventLoop<S> {
     fn queue_outputs(&mut self, now: Time) -> Option<End> {
         self.complete_replies(now);
         let LoopState { inputs, out, operations, encoder, begun, unsendable, .. } = &mut self.state;
-        let mut log_error = |error: &FrameError| log_unsendable(now, unsendable, error);
         let mut has_other_members = false;
         for output in out.drain(..) {
             self.host_info.elections.observe(now, &output);
             match output {
-                Output::Send { to, message } => {
-                    if let Ok(chunks) = encoder.encode(&message).inspect_err(&mut log_error) {
-                        self.peers.send(now, to, chunks, message.is_bulk());
-                    }
-                }
-                Output::Reply { connection, response } if connection.is_local() => {
-                    let etcd = self.etcd.as_mut().expect("only this port has local connections");
-                    etcd.reply(now, connection, response, inputs);
-                }
-                Output::Reply { connection, response } => {
-                    match encoder.encode_for_one(&response).inspect_err(&mut log_error) {
-                        Ok(answer) => self.clients.send(connection, answer, inputs),
-                        Err(error) => {
-                            let refusal = refusal_for(&response, error);
-                            if let Some(Ok(answer)) = refusal.map(|refusal| encoder.encode_for_one(&refusal)) {
-                                self.clients.send(connection, answer, inputs);
-                            }
+                Output::Send { to, message } => match encoder.encode(&message) {
+                    Ok(chunks) => self.peers.send(now, to, chunks, message.is_bulk()),
+                    Err(error) => {
+                        if let Some(suppressed) = unsendable.record(now) {
+                            tracing::error!(%error, suppressed, "a message of this member is too large to be sent");
                         }
                     }
-                }
-                Output::Close { connection, .. } if connection.is_local() => {
-                    let etcd = self.etcd.as_mut().expect("only this port has local connections");
-                    etcd.hang_up(now, connection, inputs);
-                }
-                Output::Close { connection, .. } => self.clients.hang_up(connection),
+                },
+                Output::Reply { connection, response } => self.clients.reply(now, connection, response, inputs),
+                Output::Close { connection, .. } => self.clients.hang_up(now, connection),
                 Output::Disk { op, action } => operations.push((op, action)),
                 Output::Note(note) => {
                     self.note_log.record(now, &note, self.node.votes());
@@ -450,14 +402,12 @@ impl<S: Service> EventLoop<S> {
         let now = self.clock.now();
         let deadline = now + LINGER;
         let mut ignored = VecDeque::new();
-        self.serve_etcd(now);
-        self.etcd.iter_mut().for_each(|etcd| etcd.stop(now));
+        self.publish_status(now);
+        self.clients.stop(now);
         loop {
             let now = self.clock.now();
-            self.clients.flush(&mut ignored);
-            self.etcd.iter_mut().for_each(|etcd| etcd.flush(now));
-            let has_unsent = self.clients.has_unsent() || self.etcd.as_ref().is_some_and(EtcdPort::has_unsent);
-            if !has_unsent || now >= deadline {
+            self.clients.flush(now, &mut ignored);
+            if !self.clients.has_unsent() || now >= deadline {
                 return;
             }
             if poll(&mut self.poll, events, Some(until(now, deadline))).is_err() {
@@ -468,32 +418,12 @@ impl<S: Service> EventLoop<S> {
     }
 }
 
-/// Logs a message that exceeds the frame limit. The core keeps its messages below it, except for answers as long as the
-/// client asked for.
-fn log_unsendable(now: Time, limit: &mut LogLimiter, error: &FrameError) {
-    if let Some(suppressed) = limit.record(now) {
-        tracing::error!(%error, suppressed, "a message of this member is too large to be sent");
-    }
-}
-
 /// Length in bytes of the service's reply if `output` is an answer to a client, else zero.
 fn answer_length(output: &Output) -> usize {
     match output {
         Output::Reply { response: ClientResponse::Read { payload, .. }, .. }
         | Output::Reply { response: ClientResponse::Written { payload, .. }, .. } => payload.len(),
         _ => 0,
-    }
-}
-
-/// The refusal to send in place of a read's answer that is too large. An executed write can no longer be refused: its
-/// client will report an unknown outcome.
-fn refusal_for(response: &ClientResponse, error: FrameError) -> Option<ClientResponse> {
-    match (response, error) {
-        (ClientResponse::Read { tag, .. }, FrameError::TooLarge { limit, actual }) => Some(ClientResponse::Refused {
-            request: RequestKey::Tag(*tag),
-            refusal: Refusal::TooLarge { limit, actual },
-        }),
-        _ => None,
     }
 }
 

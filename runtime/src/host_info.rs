@@ -13,7 +13,10 @@ use iosdb_core::{
     message::{Filled, Host, PeerMessage, Storage},
     time::Time,
 };
-use iosdb_net::clock::{process_processor_time, unix_ns};
+use iosdb_net::{
+    clock::{process_processor_time, unix_ns},
+    names,
+};
 use prometheus_client::metrics::{counter::ConstCounter, gauge::ConstGauge};
 use rustix::process::{Resource, getrlimit};
 use std::{
@@ -79,8 +82,6 @@ pub(crate) struct HostInfo {
     pub(crate) durable: bool,
     /// The peer address of every member, as `host:port`.
     pub(crate) peers: BTreeMap<NodeId, String>,
-    /// Limit of client connections.
-    pub(crate) clients_max: usize,
     /// Open files that the member needs if all permitted connections exist.
     pub(crate) files_wanted: u64,
     /// When the node was started.
@@ -132,12 +133,12 @@ impl Elections {
 }
 
 impl HostInfo {
-    /// The facts as they are now. `clients` is the number of client connections.
-    pub(crate) fn report(&self, now: Time, clients: usize, sync_times: &SyncTimes, storage: Storage) -> Host {
+    /// The facts as they are now.
+    pub(crate) fn report(&self, now: Time, sync_times: &SyncTimes, storage: Storage) -> Host {
         let Usage { disk, memory } = self.machine.latest();
         let lately = self.elections.times.iter().filter(|at| now.since(**at) < Host::UNREST_WITHIN);
         Host {
-            version: crate::http::VERSION.to_owned(),
+            version: crate::VERSION.to_owned(),
             uptime: now.since(self.started),
             unix_ns: unix_ns(),
             views_lately: lately.count() as u64,
@@ -146,12 +147,40 @@ impl HostInfo {
             sync_p99: sync_times.p99(),
             disk,
             memory,
-            clients: Filled { used: clients as u64, limit: self.clients_max as u64 },
             files: Filled { used: self.files_wanted, limit: open_files_max() },
             storage,
             loopback: self.loopback.get().map(SocketAddr::to_string),
             ..Host::default()
         }
+    }
+}
+
+/// Warns if other members cannot reach this one because the name that they use resolves to a loopback
+/// `address` here. Debian, for example, maps a machine's own name to 127.0.1.1. A cluster on one machine is no reason
+/// to warn, so the names of the others are resolved too. That may take long, so a thread does it. It also sets
+/// `found`, for the member's report.
+pub(crate) fn check_loopback(
+    node: NodeId,
+    address: SocketAddr,
+    peers: &BTreeMap<NodeId, String>,
+    found: Arc<OnceLock<SocketAddr>>,
+) {
+    let Some(own) = peers.get(&node).filter(|_| address.ip().is_loopback()).cloned() else { return };
+    let others: Vec<String> = peers.values().filter(|peer| **peer != own).cloned().collect();
+    let look = move || {
+        let elsewhere = others.iter().find(|other| names::resolve(other).is_ok_and(|other| !other.ip().is_loopback()));
+        if let Some(other) = elsewhere {
+            let port = found.get_or_init(|| address).port();
+            tracing::warn!(
+                name = own, %address, other,
+                "other members cannot reach this one: its name stands for a loopback address on this machine. Correct \
+                 /etc/hosts, or set listen_peer = \"0.0.0.0:{port}\", and listen_client likewise"
+            );
+        }
+    };
+    let started = thread::Builder::new().name("lookup".to_owned()).spawn(look);
+    if let Err(error) = started {
+        tracing::debug!(%error, "the addresses of other members are not checked");
     }
 }
 
@@ -253,7 +282,6 @@ mod tests {
             machine: Machine::watch(&std::env::temp_dir()).unwrap(),
             durable: true,
             peers: BTreeMap::new(),
-            clients_max: 10,
             files_wanted: 20,
             started: Time(5),
             elections: Elections::new(&Registry::default()),
@@ -261,13 +289,13 @@ mod tests {
         };
         let late = Time::ZERO + Host::UNREST_WITHIN;
         [Time(5), late, late].into_iter().for_each(|at| host_info.elections.record(at));
-        let mut host = host_info.report(late + Span::nanos(5), 3, &SyncTimes::default(), Storage::Writable);
+        let mut host = host_info.report(late + Span::nanos(5), &SyncTimes::default(), Storage::Writable);
         while host.memory.limit == 0 {
             thread::yield_now();
-            host = host_info.report(late + Span::nanos(5), 3, &SyncTimes::default(), Storage::Writable);
+            host = host_info.report(late + Span::nanos(5), &SyncTimes::default(), Storage::Writable);
         }
         assert_eq!((host.views_lately, host.uptime), (2, Host::UNREST_WITHIN));
-        assert_eq!((host.clients, host.durable), (Filled { used: 3, limit: 10 }, true));
+        assert!(host.durable);
         assert!(0 < host.memory.used && host.memory.used <= host.memory.limit, "{host:?}");
         (0..100).for_each(|_| host_info.elections.record(late));
         assert_eq!(host_info.elections.times.len(), ELECTIONS_MAX);

@@ -6,12 +6,13 @@
 
 pub mod server;
 mod event_loop;
-pub mod http;
-pub mod etcd;
-mod listen;
-mod text_commands;
+mod clients;
+mod http;
 mod links;
+mod open_files;
 mod opening;
+mod seam;
+mod source;
 pub mod disk;
 pub mod directory;
 mod metrics;
@@ -22,4 +23,5 @@ pub mod conditions;
 
 pub use event_loop::End;
 
-use metrics::MemberStatus;
+/// The version of this build.
+const VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -1,75 +1,84 @@
-//! Answers HTTP requests while a member starts. Reading its state may take seconds, and resolving its own name minutes.
-//! Health checks must see during that time that the process is alive and not ready.
+//! Serves clients while a member starts. Reading its state may take seconds, and resolving its own name minutes.
+//! Health checks must see during that time that the process is alive and not ready. All other requests are refused.
 
-use crate::{etcd::EtcdPort, links::Source};
+use crate::{clients::Clients, source::Source};
+use iosdb_gateway::Scope;
 use iosdb_net::{
+    Listener,
     clock::{Clock, until},
-    read_buffer::ReadBuffer,
 };
 use mio::{Events, Poll, Waker};
 use std::{
+    collections::VecDeque,
     io,
-    sync::atomic::{AtomicBool, Ordering},
+    sync::mpsc::{Receiver, Sender, channel},
     thread,
 };
 
-/// Ends the serving when dropped, so also if the work panics.
-struct Done<'d> {
-    is_done: &'d AtomicBool,
-    waker: &'d Waker,
+/// The handle by which the thread that opens the member adds listeners. Dropping it ends the serving, so that also
+/// happens after a panic.
+pub(crate) struct Opening<'w> {
+    /// `None` marks the end.
+    listeners: Sender<Option<(Listener, Scope)>>,
+    waker: &'w Waker,
 }
 
-impl Drop for Done<'_> {
-    fn drop(&mut self) {
-        self.is_done.store(true, Ordering::Release);
+impl Opening<'_> {
+    /// Serves the connections of `listener` from now on.
+    pub(crate) fn serve(&self, listener: Listener, scope: Scope) {
+        self.send(Some((listener, scope)));
+    }
+
+    fn send(&self, message: Option<(Listener, Scope)>) {
+        // The receiver is gone only after an error, which `serve_meanwhile` returns.
+        let _ = self.listeners.send(message);
         if let Err(error) = self.waker.wake() {
-            tracing::error!(%error, "the thread that serves HTTP cannot be woken");
+            tracing::error!(%error, "the thread that serves clients cannot be woken");
         }
     }
 }
 
-/// Runs `work` on a separate thread, and serves the connections of `port` meanwhile, which is registered with `poll`.
-/// They stay open for the event loop that polls next.
+impl Drop for Opening<'_> {
+    fn drop(&mut self) {
+        self.send(None);
+    }
+}
+
+/// Runs `work` on a separate thread, and serves `clients` meanwhile. Their listeners and connections stay registered
+/// with `poll`, for the event loop.
 pub(crate) fn serve_meanwhile<T: Send>(
-    port: Option<&mut EtcdPort>,
+    clients: &mut Clients,
     poll: &mut Poll,
     waker: &Waker,
-    work: impl FnOnce() -> T + Send,
+    work: impl FnOnce(&Opening<'_>) -> T + Send,
 ) -> io::Result<T> {
-    let Some(port) = port else { return Ok(work()) };
-    let is_done = AtomicBool::new(false);
+    let (listeners, added) = channel();
     thread::scope(|scope| {
-        let is_done = &is_done;
-        let work = move || {
-            let _done = Done { is_done, waker };
-            work()
-        };
+        let work = move || work(&Opening { listeners, waker });
         let thread = thread::Builder::new().name("opening".to_owned()).spawn_scoped(scope, work)?;
-        serve(port, poll, is_done);
-        Ok(thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+        let served = serve(clients, poll, &added);
+        let result = thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+        served.map(|()| result)
     })
 }
 
-fn serve(port: &mut EtcdPort, poll: &mut Poll, is_done: &AtomicBool) {
-    let (mut clock, mut events, mut read_buffer) = (Clock::default(), Events::with_capacity(64), ReadBuffer::default());
-    while !is_done.load(Ordering::Acquire) {
+fn serve(clients: &mut Clients, poll: &mut Poll, added: &Receiver<Option<(Listener, Scope)>>) -> io::Result<()> {
+    let (mut clock, mut events) = (Clock::default(), Events::with_capacity(64));
+    // Stays empty, because no request is admitted.
+    let mut inputs = VecDeque::new();
+    loop {
+        for message in added.try_iter() {
+            let Some((listener, scope)) = message else { return Ok(()) };
+            clients.listen(listener, scope, poll.registry())?;
+        }
         let now = clock.now();
-        // The node does not exist yet, so the port has nothing to tell it.
-        port.turn(now, poll.registry(), &mut read_buffer.scratch);
-        port.serve_while_opening(now);
-        port.flush(now);
-        let timeout = port.deadline().map(|at| until(clock.now(), at));
-        match poll.poll(&mut events, timeout) {
-            Ok(()) => {}
+        clients.receive(now, poll.registry(), &mut inputs);
+        clients.serve_without_node(now);
+        clients.flush(now, &mut inputs);
+        match poll.poll(&mut events, clients.deadline().map(|at| until(clock.now(), at))) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-            Err(error) => return tracing::error!(%error, "HTTP requests are not answered until this member is open"),
+            result => result?,
         }
-        for event in &events {
-            match Source::of(event.token()) {
-                Source::WebListener => port.listener_ready(),
-                Source::Web(number) => port.ready(number, event),
-                _ => {}
-            }
-        }
+        events.iter().for_each(|event| clients.ready(Source::of(event.token()), event));
     }
 }

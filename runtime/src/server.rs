@@ -1,24 +1,21 @@
 //! A server: one node on a thread of this process, started from a configuration and a data directory.
 
-pub use crate::links::clients::ClientLimits;
+pub use crate::{clients::ClientLimits, open_files::raise_file_limit};
 
 use crate::{
+    clients::Clients,
     directory::{Directory, DirectoryError, Owner},
     disk::{Disk, Files, Persistence},
-    etcd::{self, EtcdConfig, EtcdPort},
-    event_loop::{End, EventLoop, Interfaces, Resources},
+    event_loop::{End, EventLoop, Resources},
     host_info::{self, Elections, HostInfo, Machine},
-    http::HttpConfig,
-    links::{
-        Source,
-        clients::{Clients, SURPLUS_MAX},
-        peers::Peers,
-    },
-    listen::{self, Bound, UNENCRYPTED},
+    http::Router,
+    links::peers::Peers,
     metrics::Registry,
     notes::NoteLog,
-    opening,
+    open_files,
+    opening::{self, Opening},
     slow::SlowLog,
+    source::Source,
 };
 use iosdb_core::{
     Node, NodeConfig, OpenError,
@@ -27,21 +24,22 @@ use iosdb_core::{
     ids::{DiskNonce, NodeId},
     interface::{DiskAction, FileId},
     journal,
-    membership::Roster,
+    membership::{Addresses, Roster},
     options::{self, Options},
     service::{self, Service},
+    time::Time,
 };
+use iosdb_gateway::{Gateway, Limits, Scope, browsers::Names};
 use iosdb_net::{
+    BoundSocket, ListenError, Listener, Timer,
     clock::{Clock, unix_ns},
     random,
-    timer::Timer,
     tls::{BadFile, Certificates, TlsFiles},
 };
-use mio::{Interest, Poll, Waker, net::TcpListener};
+use mio::{Poll, Waker};
 use std::{
     collections::BTreeMap,
     fmt, io,
-    net::SocketAddr,
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -50,6 +48,9 @@ use std::{
     },
     thread::JoinHandle,
 };
+
+/// The risk of an address without TLS that other machines can reach.
+const UNENCRYPTED: Option<&str> = Some("unencrypted: anyone who reaches it may use it");
 
 /// The settings of one member.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -64,19 +65,31 @@ pub struct ServerConfig {
     pub peers: BTreeMap<NodeId, String>,
     /// The address to listen on for peers, as `host:port`, if it differs from this member's address in `peers`.
     pub listen_peers: Option<String>,
-    /// The address to listen on for clients, as `host:port`.
-    pub clients: String,
+    pub clients: ClientPorts,
     pub limits: ClientLimits,
-    /// The HTTP port, if there is one.
-    pub http: Option<HttpConfig>,
-    /// The port for clients of etcd, if there is one.
-    pub etcd: Option<EtcdConfig>,
-    /// The version of etcd that these two ports report.
+    /// The version of etcd that the member reports.
     pub etcd_version: iosdb_gateway::Version,
     /// The data directory, which must be formatted.
     pub data: PathBuf,
     /// How writes are made durable.
     pub persistence: Persistence,
+}
+
+/// Where a member listens for clients. Each address is a `host:port`.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct ClientPorts {
+    /// Serves the native protocol, gRPC and HTTP.
+    pub client: String,
+    /// Serves the same as `client`.
+    pub http: Option<String>,
+    /// Serves the same as `client`, with `tls`. It opens only when the node is open.
+    pub etcd: Option<String>,
+    /// Serves only health checks and metrics.
+    pub metrics: Option<String>,
+    /// With these files, `etcd` serves nothing without TLS.
+    pub tls: Option<TlsFiles>,
+    /// Further addresses whose host names browsers may use for this member.
+    pub aliases: Vec<String>,
 }
 
 /// Why a server cannot start. The messages say what to do.
@@ -87,16 +100,9 @@ pub enum ServerError {
     /// The node cannot be opened with the data in its directory.
     Open { data: PathBuf, error: OpenError },
     /// Binding or listening failed.
-    Listen {
-        address: SocketAddr,
-        /// Who would connect there: peers, clients or HTTP.
-        kind: &'static str,
-        error: io::Error,
-    },
+    Listen(ListenError),
     /// A file for TLS cannot be used.
     Tls(BadFile),
-    /// The configured listen address is invalid.
-    Name { name: String, error: io::Error },
     /// `peers` has no address for this member.
     NoAddress(NodeId),
     /// Another system call failed.
@@ -112,21 +118,8 @@ impl fmt::Display for ServerError {
         match self {
             Self::Directory(error) => error.fmt(f),
             Self::Open { data, error } => write!(f, "data directory {}: {error}", data.display()),
-            Self::Listen { address, kind, error } if error.kind() == io::ErrorKind::AddrInUse => write!(
-                f,
-                "cannot listen for {kind} on {address}: the address is in use. Give this member another address in the \
-                 configurations of all members, or stop the process that uses it; to see which one it is"
-            ),
-            Self::Listen { address, kind, error }
-                if error.kind() == io::ErrorKind::PermissionDenied && address.port() < 1024 =>
-            {
-                write!(f, "cannot listen for {kind} on {address}: {error}. Choose a port from 1024 on")
-            }
-            Self::Listen { address, kind, error } => write!(f, "cannot listen for {kind} on {address}: {error}"),
-            Self::Name { name, error } => {
-                write!(f, "cannot listen on {name}: {error}. Write host:port, such as 0.0.0.0:8090")
-            }
-            Self::Tls(bad) => write!(f, "the port for clients of etcd cannot speak TLS: {bad}"),
+            Self::Listen(error) => error.fmt(f),
+            Self::Tls(bad) => write!(f, "the `etcd` address cannot speak TLS: {bad}"),
             Self::NoAddress(node) => write!(f, "{node} is not among the members, so it has no address to listen on"),
             Self::System { doing, error } => write!(f, "cannot {doing}: {error}"),
         }
@@ -134,6 +127,12 @@ impl fmt::Display for ServerError {
 }
 
 impl std::error::Error for ServerError {}
+
+impl From<ListenError> for ServerError {
+    fn from(error: ListenError) -> Self {
+        Self::Listen(error)
+    }
+}
 
 #[derive(Debug)]
 pub struct Server {
@@ -160,13 +159,13 @@ impl Stopper {
 
 impl Server {
     /// Starts a thread and opens the node on it. Waits until this member's own name can be resolved and its address
-    /// exists. During that time, and while the state is read, the HTTP port answers that the member is opening. Errors
+    /// exists. During that time, and while the state is read, health checks report that the member is opening. Errors
     /// after the start are only reported by [`Server::join`].
     pub fn start<S: Service + Send + 'static>(config: ServerConfig, service: S) -> Result<Self, ServerError> {
         let (opened, result) = mpsc::channel();
         let thread = std::thread::Builder::new().name(format!("node-{}", config.node)).spawn(move || {
             let stop = Arc::<AtomicBool>::default();
-            // The port over HTTP cannot move to another thread, so it is made on this one.
+            // The gateway cannot move to another thread, so it is made on this one.
             let (mut event_loop, directory) = match open(&config, service, &stop) {
                 Ok((event_loop, directory, waker)) => {
                     let _ = opened.send(Ok(Stopper { stop, waker }));
@@ -211,104 +210,136 @@ fn open<S: Service + Send>(
     service: S,
     stop: &Arc<AtomicBool>,
 ) -> Result<(EventLoop<S>, Directory, Arc<Waker>), ServerError> {
-    let speaks_http = config.http.is_some() || config.etcd.is_some();
-    let files_wanted = files_wanted(config.limits, if speaks_http { etcd::CONNECTIONS_MAX } else { 0 });
-    let (limits, http_max) = limit_connections(config.limits, speaks_http, files_wanted);
-    let tls = config.etcd.as_ref().and_then(|etcd| etcd.tls.clone());
+    let limits = open_files::fit(config.limits);
     Directory::check_owner(&config.data).map_err(ServerError::Directory)?;
-    let certificates = tls.map(|files| watch_certificates(config, files)).transpose()?;
+    let certificates = watch_certificates(config)?;
     let mut directory = Directory::open(&config.data).map_err(ServerError::Directory)?;
     let mut clock = Clock::default();
-    let mut poll = Poll::new().map_err(system("make a poll"))?;
-    let waker = Waker::new(poll.registry(), Source::Waker.token()).map_err(system("make a waker"))?;
-    let waker = Arc::new(waker);
+    let (mut poll, waker) = new_poll()?;
     let timer = Timer::new(poll.registry(), Source::Timer.token()).map_err(system("make a timer"))?;
     let seed = random().map_err(system("draw a random number"))? as u64;
     let metrics = Registry::default();
     host_info::declare_process_metrics(&metrics);
-    let mut web = speaks_http.then(|| EtcdPort::of(config, http_max, !seed, &metrics));
-    if let (Some(http), Some(web)) = (&config.http, &mut web) {
-        listen_for_web(web, listen::bind(&http.address, "HTTP")?, None, &poll)?;
-    }
+    let mut clients = client_side(config, limits, !seed, &metrics);
     let forgetful = config.options.journal.persistence == options::Persistence::None;
     let host_info = HostInfo {
         machine: Machine::watch(&config.data).map_err(system("start a thread"))?,
         durable: !forgetful && config.persistence != Persistence::None,
         peers: config.peers.clone(),
-        clients_max: limits.connections,
-        files_wanted,
+        files_wanted: open_files::needed(config.limits),
         started: clock.now(),
         elections: Elections::new(&metrics),
         loopback: Arc::default(),
     };
-    let open = || open_node(config, service, seed, &mut clock, &mut directory);
-    let opened = opening::serve_meanwhile(web.as_mut().filter(|_| config.http.is_some()), &mut poll, &waker, open);
-    let (node, ports) = opened.map_err(system("start a thread"))??;
+    let opened = opening::serve_meanwhile(&mut clients, &mut poll, &waker, |opening| {
+        listen_while_opening(&config.clients, opening)?;
+        let sockets = bind_others(config)?;
+        Ok::<_, ServerError>((open_node(config, service, seed, clock.now(), &mut directory)?, sockets))
+    });
+    let (node, (peers, etcd)) = opened.map_err(system("serve health checks"))??;
     if config.listen_peers.is_none() {
-        listen::check_loopback(config.node, ports.peers.address, &config.peers, host_info.loopback.clone());
+        host_info::check_loopback(config.node, peers.address, &config.peers, host_info.loopback.clone());
     }
     if forgetful {
         directory.mark_forgetful().map_err(ServerError::Directory)?;
     }
-    let listener = ports.peers.open(UNENCRYPTED)?;
+    let listener = peers.listen(UNENCRYPTED)?;
     let mut peers = Peers::new(config.node, &config.peers, &config.options, listener, &waker, &metrics, clock.now());
-    let mut clients = Clients::new(ports.clients.open(UNENCRYPTED)?, limits, &metrics);
-    register(&poll, peers.listener(), Source::PeerListener)?;
-    register(&poll, clients.listener(), Source::ClientListener)?;
-    if let (Some(etcd), Some(web)) = (ports.etcd, &mut web) {
-        listen_for_web(web, etcd, certificates, &poll)?;
+    let registered = peers.listener().register(poll.registry(), Source::PeerListener.token());
+    registered.map_err(system("poll a listening socket"))?;
+    if let Some(etcd) = etcd {
+        let listener = etcd.listen(certificates.as_ref().map_or(UNENCRYPTED, Certificates::risk))?;
+        let registered = clients.listen(listener.with_tls(certificates), Scope::Full, poll.registry());
+        registered.map_err(system("poll a listening socket"))?;
     }
+    clients.open();
     let disk =
         Disk::start(&mut directory, config.persistence, &waker, &metrics).map_err(system("start a disk thread"))?;
     let slow = SlowLog::new(config.options.slow_request);
     let resources =
         Resources { clock, poll, timer, disk, stop: stop.clone(), note_log: NoteLog::new(&metrics), slow, host_info };
-    let interfaces = Interfaces { peers, clients, etcd: web };
-    Ok((EventLoop::new(node, interfaces, resources), directory, waker))
+    Ok((EventLoop::new(node, peers, clients, resources), directory, waker))
 }
 
-fn watch_certificates(config: &ServerConfig, files: TlsFiles) -> Result<Certificates, ServerError> {
+fn new_poll() -> Result<(Poll, Arc<Waker>), ServerError> {
+    let poll = Poll::new().map_err(system("make a poll"))?;
+    let waker = Waker::new(poll.registry(), Source::Waker.token()).map_err(system("make a waker"))?;
+    Ok((poll, Arc::new(waker)))
+}
+
+/// The client side of a member, without listeners.
+fn client_side(config: &ServerConfig, limits: ClientLimits, seed: u64, metrics: &Registry) -> Clients {
+    let ClientPorts { client, http, etcd, tls, aliases, .. } = &config.clients;
+    let announced = config.options.addresses.values().flat_map(Addresses::iter);
+    let names = config.peers.values().chain(announced).chain([client]).chain(http).chain(etcd).chain(aliases);
+    let scheme = if tls.is_some() { "https" } else { "http" };
+    let gateway = Gateway::new(scheme, Limits { reply: limits.reply_max(), ..Limits::default() }, seed);
+    let gateway = gateway.with_names(Names::of(names)).with_version(config.etcd_version);
+    let router = Router::new(config.options.participant_read, config.etcd_version, metrics);
+    Clients::new(limits, gateway, router, metrics).with_endpoint(client.clone())
+}
+
+/// Listens at the addresses that answer health checks from the start. `client` is last, because binding may wait for
+/// its name.
+fn listen_while_opening(ports: &ClientPorts, opening: &Opening<'_>) -> Result<(), ListenError> {
+    if let Some(address) = &ports.metrics {
+        opening.serve(Listener::bind(address, "metrics")?.listen(None)?, Scope::Monitoring);
+    }
+    if let Some(address) = &ports.http {
+        opening.serve(Listener::bind(address, "HTTP")?.listen(UNENCRYPTED)?, Scope::Full);
+    }
+    opening.serve(Listener::bind(&ports.client, "clients")?.listen(UNENCRYPTED)?, Scope::Full);
+    Ok(())
+}
+
+/// Binds the sockets for peers and for the `etcd` address. They listen only when the node is open: clients of etcd send
+/// calls to every address that accepts their connection.
+fn bind_others(config: &ServerConfig) -> Result<(BoundSocket, Option<BoundSocket>), ServerError> {
+    let announced = config.peers.get(&config.node).ok_or(ServerError::NoAddress(config.node))?;
+    let peers = Listener::bind(config.listen_peers.as_ref().unwrap_or(announced), "peers")?;
+    let etcd = config.clients.etcd.as_ref().map(|etcd| Listener::bind(etcd, "clients of etcd")).transpose()?;
+    tracing::info!(
+        node = %config.node, peers = %peers.address, clients = %config.clients.client,
+        data = %config.data.display(), "starting"
+    );
+    Ok((peers, etcd))
+}
+
+/// The certificates of the `etcd` address, if it speaks TLS.
+fn watch_certificates(config: &ServerConfig) -> Result<Option<Certificates>, ServerError> {
+    let ClientPorts { client, http, etcd: Some(_), tls: Some(files), .. } = &config.clients else { return Ok(None) };
     let address = config.options.addresses.get(&config.node).and_then(|addresses| addresses.etcd.as_deref());
-    let certificates = Certificates::watch(files, address).map_err(ServerError::Tls)?;
+    let certificates = Certificates::watch(files.clone(), address).map_err(ServerError::Tls)?;
     let peers = config.listen_peers.as_ref().or(config.peers.get(&config.node));
-    let http = config.http.as_ref().map(|http| &http.address);
-    let open: Vec<&str> = [Some(&config.clients), peers, http].into_iter().flatten().map(String::as_str).collect();
+    let open: Vec<&str> = [Some(client), peers, http.as_ref()].into_iter().flatten().map(String::as_str).collect();
     tracing::warn!(
         open = %open.join(","),
-        "TLS protects only the port for clients of etcd: anyone who reaches another port of this member can read and \
-         write all data without a certificate. Close those to other hosts with a firewall"
+        "TLS protects only the `etcd` address: anyone who reaches one of these other addresses can read and write all \
+         data without a certificate. Close them to other hosts with a firewall"
     );
-    Ok(certificates)
+    Ok(Some(certificates))
 }
 
-/// Runs `work`, which has to be done before a server can start. Meanwhile the HTTP port answers that the member is
-/// alive and not ready, so that an orchestrator does not kill it.
+/// Runs `work`, which has to be done before a server can start. Meanwhile health checks report that the member is alive
+/// and not ready, so that an orchestrator does not kill it.
 pub fn answer_probes_during<T: Send>(config: &ServerConfig, work: impl FnOnce() -> T + Send) -> Result<T, ServerError> {
-    let Some(http) = &config.http else { return Ok(work()) };
-    let mut poll = Poll::new().map_err(system("make a poll"))?;
-    let waker = Waker::new(poll.registry(), Source::Waker.token()).map_err(system("make a waker"))?;
-    let seed = random().map_err(system("draw a random number"))? as u64;
-    let mut web = EtcdPort::of(config, etcd::CONNECTIONS_MIN, seed, &Registry::default());
-    listen_for_web(&mut web, listen::bind(&http.address, "HTTP")?, None, &poll)?;
-    opening::serve_meanwhile(Some(&mut web), &mut poll, &waker, work).map_err(system("start a thread"))
+    let (mut poll, waker) = new_poll()?;
+    let mut clients = client_side(config, open_files::fit(config.limits), 0, &Registry::default());
+    let work = |opening: &Opening<'_>| listen_while_opening(&config.clients, opening).map(|()| work());
+    Ok(opening::serve_meanwhile(&mut clients, &mut poll, &waker, work).map_err(system("serve health checks"))??)
 }
 
-/// Binds the ports and reads the state from the data directory.
+/// Reads the state from the data directory.
 fn open_node<S: Service>(
     config: &ServerConfig,
     service: S,
     seed: u64,
-    clock: &mut Clock,
+    now: Time,
     directory: &mut Directory,
-) -> Result<(Node<S>, Ports), ServerError> {
-    let ports = Ports::bind(config)?;
-    tracing::info!(
-        node = %config.node, peers = %ports.peers.address, clients = %ports.clients.address,
-        data = %config.data.display(), "starting"
-    );
+) -> Result<Node<S>, ServerError> {
     let genesis = directory.genesis(&config.configuration);
     let node_config = NodeConfig { node: config.node, configuration: genesis.clone(), options: config.options.clone() };
-    let node = Node::open(node_config, service, seed, clock.now(), directory);
+    let node = Node::open(node_config, service, seed, now, directory);
     let node = node.map_err(|error| ServerError::Open { data: config.data.clone(), error })?;
     if let Err(error) = directory.record_genesis(&genesis) {
         tracing::warn!(%error, "until the next start, do not change [cluster] or [[member]] in the configuration file");
@@ -326,7 +357,7 @@ fn open_node<S: Service>(
              them with `ios cluster set`"
         );
     }
-    Ok((node, ports))
+    Ok(node)
 }
 
 /// Formats a blank data directory for a member of a new cluster. It may be repeated after an interrupted attempt, as
@@ -439,122 +470,6 @@ fn perform(
     Ok(())
 }
 
-/// Open files reserved for the data directory, links to peers, and tools that inspect the process.
-const FILES_RESERVED: usize = 256;
-
-/// Open files that the member needs if all permitted connections exist.
-fn files_wanted(limits: ClientLimits, http_max: usize) -> u64 {
-    (limits.connections + SURPLUS_MAX + http_max + FILES_RESERVED) as u64
-}
-
-/// Raises the limit of open files to what these clients need, as far as the system allows. If that is not enough, fewer
-/// clients are accepted, so that peers, disk and operators keep their share. Also returns how many connections the port
-/// for HTTP may have.
-fn limit_connections(limits: ClientLimits, speaks_http: bool, wanted: u64) -> (ClientLimits, usize) {
-    let open_files = raise_file_limit(wanted);
-    let http_max = match open_files {
-        _ if !speaks_http => 0,
-        Some(open_files) if open_files < wanted => etcd::CONNECTIONS_MIN,
-        _ => etcd::CONNECTIONS_MAX,
-    };
-    let wanted = files_wanted(limits, http_max);
-    let connections =
-        open_files.map_or(limits.connections, |most| connections_allowed(limits.connections, most, wanted));
-    if connections < limits.connections {
-        tracing::warn!(
-            open_files,
-            clients_max = limits.connections,
-            connections,
-            "the system allows fewer open files than clients_max needs, so fewer clients are accepted; raise the hard \
-             limit (ulimit -Hn, or LimitNOFILE= of systemd), or lower clients_max"
-        );
-    }
-    (ClientLimits { connections, ..limits }, http_max)
-}
-
-/// Raises the soft limit of open files to `wanted`, or as far as the system allows. Returns the resulting limit, or
-/// `None` if there is none.
-pub fn raise_file_limit(wanted: u64) -> Option<u64> {
-    use rustix::process::{Resource, getrlimit, setrlimit};
-    let mut limit = getrlimit(Resource::Nofile);
-    let before = limit.current?;
-    if before >= wanted || limit.maximum == Some(before) {
-        return Some(before);
-    }
-    let raised = limit.maximum.map_or(wanted, |maximum| maximum.min(wanted));
-    limit.current = Some(raised);
-    match setrlimit(Resource::Nofile, limit) {
-        Ok(()) => {
-            tracing::info!(from = before, to = raised, "raised the limit of open files");
-            Some(raised)
-        }
-        Err(error) => {
-            tracing::warn!(wanted, %error, "cannot raise the limit of open files");
-            Some(before)
-        }
-    }
-}
-
-/// The number of client connections that remain after subtracting the open files that are missing.
-fn connections_allowed(wanted: usize, open_files: u64, files_wanted: u64) -> usize {
-    let missing = usize::try_from(files_wanted.saturating_sub(open_files)).unwrap_or(usize::MAX);
-    // At least one, so that an operator can ask what is wrong.
-    wanted.saturating_sub(missing).max(1)
-}
-
-/// The bound sockets for peers and clients, which do not accept connections yet.
-struct Ports {
-    peers: Bound,
-    clients: Bound,
-    etcd: Option<Bound>,
-}
-
-impl Ports {
-    fn bind(config: &ServerConfig) -> Result<Self, ServerError> {
-        let announced = config.peers.get(&config.node).ok_or(ServerError::NoAddress(config.node))?;
-        let peers = listen::bind(config.listen_peers.as_ref().unwrap_or(announced), "peers")?;
-        let clients = listen::bind(&config.clients, "clients")?;
-        let etcd = config.etcd.as_ref().map(|etcd| listen::bind(&etcd.address, "clients of etcd")).transpose()?;
-        Ok(Self { peers, clients, etcd })
-    }
-}
-
-fn listen_for_web(
-    web: &mut EtcdPort,
-    port: Bound,
-    certificates: Option<Certificates>,
-    poll: &Poll,
-) -> Result<(), ServerError> {
-    let kind = port.kind;
-    let risk = match &certificates {
-        None => UNENCRYPTED,
-        Some(certificates) => certificates.risk(),
-    };
-    let mut listener = port.open(risk)?;
-    register(poll, &mut listener, Source::WebListener)?;
-    web.listen(listener, kind, certificates);
-    Ok(())
-}
-
-fn register(poll: &Poll, listener: &mut TcpListener, source: Source) -> Result<(), ServerError> {
-    let registered = poll.registry().register(listener, source.token(), Interest::READABLE);
-    registered.map_err(system("poll a listening socket"))
-}
-
 fn system(doing: &'static str) -> impl FnOnce(io::Error) -> ServerError {
     move |error| ServerError::System { doing, error }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn clients_get_the_files_that_are_not_reserved() {
-        let wanted = files_wanted(ClientLimits { connections: 10_000, ..ClientLimits::default() }, 256);
-        assert_eq!(wanted, 10_576);
-        assert_eq!(connections_allowed(10_000, 20_000, wanted), 10_000);
-        assert_eq!(connections_allowed(10_000, 10_575, wanted), 9_999);
-        assert_eq!(connections_allowed(10_000, 100, wanted), 1);
-    }
 }

@@ -14,7 +14,7 @@ use iosdb_core::{
 use iosdb_net::random;
 use iosdb_server::{
     disk::Persistence,
-    server::{self, ClientLimits, Server, ServerConfig},
+    server::{self, ClientLimits, ClientPorts, Server, ServerConfig},
 };
 use iosdb_store::{Keys, Operation, Reply, Store, request::encode};
 use std::{collections::BTreeMap, net::SocketAddr};
@@ -49,10 +49,8 @@ impl Alone {
             options: Options { addresses, ..Options::default() },
             peers: BTreeMap::from([(node, peers.to_string())]),
             listen_peers: None,
-            clients: clients.to_string(),
+            clients: ClientPorts { client: clients.to_string(), ..ClientPorts::default() },
             limits: ClientLimits::default(),
-            http: None,
-            etcd: None,
             etcd_version: iosdb_gateway::Version::default(),
             data: root.path().join("n0"),
             persistence: Persistence::None,

@@ -132,7 +132,7 @@ const OPTION_ADVICE: &[(&str, &str, &str)] = &[
     (
         ANY,
         "--cacert|--cert|--key|--tls|--insecure-transport|--insecure-skip-tls-verify",
-        "ios uses the native port, which has no TLS. The port for clients of etcd may have it: use etcdctl there",
+        "ios does not speak TLS. Use the `client` address, or etcdctl at an `etcd` address with TLS",
     ),
     (ANY, "--discovery-srv|--discovery-srv-name|--insecure-discovery|-d|-p|-u", USE_ENDPOINTS),
     (ANY, "--scan|--pattern", "to list keys: ios ls PREFIX --keys-only"),

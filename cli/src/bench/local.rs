@@ -73,8 +73,15 @@ impl LocalCluster {
 fn file(nodes: u8) -> Result<ClusterFile, Failure> {
     let mut addresses = free_addresses(2 * usize::from(nodes))?.into_iter();
     let mut next = || addresses.next().expect("two for each");
-    let member =
-        |id| Member { id: NodeId(id), peer: next(), client: next(), http: None, etcd: None, listen: Listen::default() };
+    let member = |id| Member {
+        id: NodeId(id),
+        peer: next(),
+        client: next(),
+        http: None,
+        etcd: None,
+        metrics: None,
+        listen: Listen::default(),
+    };
     let members: Vec<Member> = (0..nodes).map(member).collect();
     let draft = ConfigurationDraft { members: members.iter().map(|member| member.id).collect(), ..Default::default() };
     let configuration = Configuration::new(draft).map_err(|error| Failure::new(Exit::Usage, error.to_string()))?;

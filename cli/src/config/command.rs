@@ -212,7 +212,7 @@ fn warnings(file: &ClusterFile) -> Vec<String> {
         warnings.push(format!("{all}: reachable from other machines, without TLS and without passwords"));
     }
     if file.tls.is_some() {
-        warnings.push("TLS protects only the port for clients of etcd: the others give all data to anyone".to_owned());
+        warnings.push("TLS protects only the `etcd` address: the others give all data to anyone".to_owned());
     }
     warnings
 }

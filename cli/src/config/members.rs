@@ -19,12 +19,14 @@ pub struct Member {
     pub id: NodeId,
     /// The address for other members, as `host:port`.
     pub peer: String,
-    /// The address for clients, as `host:port`.
+    /// The address for clients, as `host:port`. It serves the native protocol, gRPC and HTTP.
     pub client: String,
-    /// The address for HTTP, as `host:port`. The member also serves HTTP at `etcd`.
+    /// A further address that serves the same as `client`, as `host:port`.
     pub http: Option<String>,
-    /// The address for clients of etcd, as `host:port`. The member also serves them at `http`.
+    /// A further address that serves the same as `client`, as `host:port`. Clients of etcd learn it, and it can have TLS.
     pub etcd: Option<String>,
+    /// An address that serves only health checks and metrics, as `host:port`.
+    pub metrics: Option<String>,
     pub listen: Listen,
 }
 
@@ -39,12 +41,14 @@ pub struct Listen {
     pub http: Option<String>,
     /// Where the member listens for clients of etcd, if not at `etcd`.
     pub etcd: Option<String>,
+    /// Where the member listens for health checks and metrics, if not at `metrics`.
+    pub metrics: Option<String>,
 }
 
 impl Member {
     /// The addresses that others connect to.
     fn addresses(&self) -> impl Iterator<Item = &String> {
-        [&self.peer, &self.client].into_iter().chain(&self.http).chain(&self.etcd)
+        [&self.peer, &self.client].into_iter().chain(&self.http).chain(&self.etcd).chain(&self.metrics)
     }
 
     /// The address on which it accepts clients.
@@ -52,20 +56,26 @@ impl Member {
         self.listen.client.as_ref().unwrap_or(&self.client)
     }
 
-    /// The address of its port for HTTP, if it has one.
+    /// Where it listens for its `http` address, if it has one.
     pub fn listens_for_http(&self) -> Option<&String> {
         self.listen.http.as_ref().or(self.http.as_ref())
     }
 
-    /// The address of its port for clients of etcd, if it has one.
+    /// Where it listens for its `etcd` address, if it has one.
     pub fn listens_for_etcd(&self) -> Option<&String> {
         self.listen.etcd.as_ref().or(self.etcd.as_ref())
+    }
+
+    /// Where it listens for its `metrics` address, if it has one.
+    pub fn listens_for_metrics(&self) -> Option<&String> {
+        self.listen.metrics.as_ref().or(self.metrics.as_ref())
     }
 
     /// All addresses that it listens on.
     pub fn listens(&self) -> impl Iterator<Item = &String> {
         let peer = self.listen.peer.as_ref().unwrap_or(&self.peer);
-        let others = self.listens_for_http().into_iter().chain(self.listens_for_etcd());
+        let others =
+            self.listens_for_http().into_iter().chain(self.listens_for_etcd()).chain(self.listens_for_metrics());
         [peer, self.listens_for_clients()].into_iter().chain(others)
     }
 }
@@ -81,15 +91,16 @@ pub fn read_members(document: &Document<'_>, sections: Vec<Section<'_>>) -> Resu
             let mut address = OptionalAddress(None);
             section.set(key, &mut address).map(|()| address.0)
         };
-        let (http, etcd) = (optional("http")?, optional("etcd")?);
+        let (http, etcd, metrics) = (optional("http")?, optional("etcd")?, optional("metrics")?);
         let listen = Listen {
             peer: optional("listen_peer")?,
             client: optional("listen_client")?,
             http: optional("listen_http")?,
             etcd: optional("listen_etcd")?,
+            metrics: optional("listen_metrics")?,
         };
         section.finish()?;
-        let member = Member { id, peer, client, http, etcd, listen };
+        let member = Member { id, peer, client, http, etcd, metrics, listen };
         check_addresses(&member, &members).map_err(|message| document.error_at(line, message))?;
         if members.iter().any(|other| other.id == id) {
             let message = format!("member {id} is listed twice; every member needs its own id");
@@ -107,7 +118,7 @@ pub fn read_members(document: &Document<'_>, sections: Vec<Section<'_>>) -> Resu
 
 /// Checks that the addresses of a member are valid and not used by `others`.
 fn check_addresses(member: &Member, others: &[Member]) -> Result<(), String> {
-    let Member { id, peer, client, http, etcd, .. } = member;
+    let Member { id, peer, client, http, etcd, metrics, .. } = member;
     for address in member.addresses() {
         check_address(address)?;
         if let Some(other) = others.iter().find(|other| other.addresses().any(|taken| taken == address)) {
@@ -117,10 +128,10 @@ fn check_addresses(member: &Member, others: &[Member]) -> Result<(), String> {
     if peer == client {
         return Err(format!("member {id} uses {peer} for peers and for clients; give them different addresses"));
     }
-    for (kind, address, others) in [("HTTP", http, &[peer, client][..]), ("etcd", etcd, &[peer, client])] {
-        if let Some(address) = address.as_ref().filter(|address| others.contains(address)) {
+    for (key, address) in [("http", http), ("etcd", etcd), ("metrics", metrics)] {
+        if let Some(address) = address.as_ref().filter(|address| [peer, client].contains(address)) {
             return Err(format!(
-                "member {id} uses {address} for {kind} and something else; give {kind} its own address"
+                "member {id} uses {address} twice; give `{key}` its own address, or remove it: `client` serves it too"
             ));
         }
     }

@@ -25,7 +25,6 @@ use iosdb_core::{
     configuration::{Configuration, ConfigurationDraft, ConfigurationError},
     ids::NodeId,
     membership::{Addresses, Roster},
-    message::is_wildcard,
     options::{self, Options},
     time::Span,
 };
@@ -33,7 +32,7 @@ use iosdb_gateway::Version;
 use iosdb_net::tls::TlsFiles;
 use iosdb_server::{disk::Persistence, server::ClientLimits};
 use members::{addresses, check_listen, read_members};
-use std::{collections::BTreeMap, path::Path};
+use std::path::Path;
 use values::{ClientsMax, ClientsMemory, LeaseSetting, OptionalPath, StateMax, UnsafePersistence};
 
 /// A configuration file that has been read and validated.
@@ -52,7 +51,7 @@ pub struct ClusterFile {
     /// While keys and values take more bytes than this, this member refuses requests that add to them. Deletions,
     /// leases and reads go on. By default, a quarter of the machine's memory, or of the process's limit.
     pub max_state_bytes: Option<u64>,
-    /// The files with which the port for clients of etcd speaks TLS.
+    /// The files with which the `etcd` address speaks TLS.
     pub tls: Option<TlsFiles>,
     /// The version of etcd that this member reports to clients of etcd. Raise it for a client that refuses older ones.
     /// It changes nothing in what Ios serves.
@@ -192,17 +191,11 @@ impl ClusterFile {
         Ok((file, settings))
     }
 
-    /// The HTTP addresses for redirects to the leader. Wildcard addresses such as 0.0.0.0 are left out.
-    pub fn http_addresses(&self) -> BTreeMap<NodeId, String> {
-        let all = self.members.iter().filter_map(|member| Some((member.id, member.http.clone()?)));
-        all.filter(|(_, address)| !is_wildcard(address)).collect()
-    }
-
     /// Replaces the listen addresses of a member by those given in `listen`. Fails if an address is invalid or used
     /// twice.
     pub fn listen(&mut self, id: NodeId, listen: Listen) -> Result<(), String> {
         let Some(member) = self.members.iter_mut().find(|member| member.id == id) else { return Ok(()) };
-        let Listen { peer, client, http, etcd } = listen;
+        let Listen { peer, client, http, etcd, metrics } = listen;
         member.http = member.http.take().or(http.clone());
         member.etcd = member.etcd.take().or(etcd.clone());
         let before = std::mem::take(&mut member.listen);
@@ -211,6 +204,7 @@ impl ClusterFile {
             client: client.or(before.client),
             http: http.or(before.http),
             etcd: etcd.or(before.etcd),
+            metrics: metrics.or(before.metrics),
         };
         check_listen(member)?;
         self.options.addresses = addresses(&self.members);
@@ -225,7 +219,15 @@ impl ClusterFile {
                 && self.member(*id).is_none_or(|listed| listed.client != client)
             {
                 self.members.retain(|listed| listed.id == me || listed.id != *id && listed.peer != peer);
-                self.members.push(Member { id: *id, peer, client, http: None, etcd: None, listen: Listen::default() });
+                self.members.push(Member {
+                    id: *id,
+                    peer,
+                    client,
+                    http: None,
+                    etcd: None,
+                    metrics: None,
+                    listen: Listen::default(),
+                });
             }
         }
         self.members.sort_by_key(|member| member.id);

@@ -10,7 +10,7 @@ const HEADING: &str = "\n## All settings\n";
 const CONFIGURATION: &str = include_str!("../../../core/src/configuration.rs");
 const OPTIONS: &str = include_str!("../../../core/src/options.rs");
 const JOURNAL: &str = include_str!("../../../core/src/journal/options.rs");
-const LIMITS: &str = include_str!("../../../runtime/src/links/clients.rs");
+const LIMITS: &str = include_str!("../../../runtime/src/clients/table.rs");
 const TLS: &str = include_str!("../../../runtime/net/src/tls/mod.rs");
 const FILE: &str = include_str!("mod.rs");
 const MEMBERS: &str = include_str!("members.rs");
@@ -38,7 +38,7 @@ fn field<'k>(section: &str, key: &'k str) -> (&'static str, &'static str, &'k st
         ("node", "clients_max") => (LIMITS, "struct ClientLimits", "connections"),
         ("node", "clients_memory" | "clients_idle") => (LIMITS, "struct ClientLimits", &key["clients_".len()..]),
         ("node", "etcd_certificate" | "etcd_key" | "etcd_client_ca") => (TLS, "struct TlsFiles", &key["etcd_".len()..]),
-        ("member", "listen_peer" | "listen_client" | "listen_http" | "listen_etcd") => {
+        ("member", "listen_peer" | "listen_client" | "listen_http" | "listen_etcd" | "listen_metrics") => {
             (MEMBERS, "struct Listen", &key["listen_".len()..])
         }
         ("member", _) => (MEMBERS, "struct Member", key),

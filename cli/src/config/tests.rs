@@ -21,17 +21,6 @@ client = "127.0.0.1:8080"
 "#;
 
 #[test]
-fn wildcard_http_addresses_are_not_given_to_clients() {
-    let mut file = ClusterFile::parse("ios.toml", &format!("{MEMBERS}http = \"127.0.0.1:12345\"\n")).unwrap();
-    let n0 = (NodeId(0), "127.0.0.1:12345".to_owned());
-    assert_eq!(file.http_addresses(), [n0.clone()].into());
-    let everywhere = Listen { http: Some("0.0.0.0:12345".to_owned()), ..Listen::default() };
-    file.listen(NodeId(2), everywhere).unwrap();
-    assert_eq!(file.member(NodeId(2)).unwrap().listens_for_http().unwrap(), "0.0.0.0:12345");
-    assert_eq!(file.http_addresses(), [n0].into(), "nobody can connect to a wildcard address");
-}
-
-#[test]
 fn listen_addresses_of_the_command_line_override_the_file() {
     let listen = "listen_peer = \"0.0.0.0:1\"\nlisten_client = \"0.0.0.0:2\"\n";
     let mut file = ClusterFile::parse("ios.toml", &format!("{MEMBERS}{listen}")).unwrap();

@@ -149,11 +149,11 @@ pub(super) fn overloaded(_: &Subject<'_>) -> Advice {
 
 pub(super) fn connections(subject: &Subject<'_>) -> Advice {
     let file = subject.file();
-    format!("let programs share connections; for clients of Ios, you can also raise `clients_max` in {file}").into()
+    format!("let programs share connections, or raise `clients_max` in {file}").into()
 }
 
 pub(super) fn client_memory(subject: &Subject<'_>) -> Advice {
-    let raise = format!("for clients of Ios, you can also raise `clients_memory` in {}", subject.file());
+    let raise = format!("you can also raise `clients_memory` in {}", subject.file());
     format!("find the clients that do not read their answers (`ss -tn` there shows a long Send-Q); {raise}").into()
 }
 

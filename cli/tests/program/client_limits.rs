@@ -12,8 +12,8 @@ use std::{
     process::{Command, Stdio},
 };
 
-/// Of 600 open files, 24 are left for clients: 256 are reserved for members, disk and operators, 256 for HTTP, and 64
-/// for connections that are refused with a reason.
+/// Of 344 open files, 24 are left for clients: 256 are reserved for members, disk and operators, and 64 for
+/// connections that are refused with a reason.
 #[test]
 fn with_a_low_limit_of_open_files_clients_are_refused_with_a_reason() {
     let cluster = Cluster::prepare(1, "");
@@ -22,7 +22,7 @@ fn with_a_low_limit_of_open_files_clients_are_refused_with_a_reason() {
     let mut limited = Command::new("sh");
     clean(&mut limited);
     limited
-        .args(["-c", "ulimit -Sn 500; ulimit -Hn 600; exec \"$0\" \"$@\""])
+        .args(["-c", "ulimit -Sn 300; ulimit -Hn 344; exec \"$0\" \"$@\""])
         .arg(serve.get_program())
         .args(serve.get_args());
     let log = File::create(cluster.root.path().join("n0.log")).unwrap();

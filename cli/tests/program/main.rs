@@ -14,6 +14,7 @@ mod claims;
 mod conditions;
 mod config;
 mod client_limits;
+mod client_port;
 mod cluster_settings;
 mod levels;
 mod lost_disks;

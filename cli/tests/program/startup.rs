@@ -140,7 +140,7 @@ fn a_member_whose_own_name_cannot_be_resolved_yet_is_alive_and_not_ready() {
         assert_eq!(get(single.http, "/livez"), (200, "ok\n".to_owned()));
         let (code, text) = get(single.http, "/readyz");
         assert!(code == 503 && text.contains("opening"), "{code} {text}");
-        assert!(TcpStream::connect(single.client).is_err(), "the client port is closed until the member can answer");
+        assert_is_starting(single.client);
         assert_eq!(member.stop(Signal::TERM).0, Some(0));
     }
 }
@@ -159,7 +159,7 @@ fn a_member_whose_own_name_is_a_loopback_address_says_that_others_cannot_reach_i
     let warning = "other members cannot reach this one";
     let _member = Process::start(&mut single.serve(&[]));
     single.wait_for(warning);
-    drop(connect(single.client));
+    wait_until_open(single.client);
     let mut doctor = Command::new(IOS);
     clean(&mut doctor);
     doctor.args(["doctor", "--timeout", "1s", "--endpoints", &single.client.to_string()]);
@@ -169,7 +169,7 @@ fn a_member_whose_own_name_is_a_loopback_address_says_that_others_cannot_reach_i
 
     let local = with_others(&others.replace("192.0.2.1", "127.0.0.9"));
     let _member = Process::start(&mut local.serve(&[]));
-    drop(connect(local.client));
+    wait_until_open(local.client);
     assert!(!local.log().contains(warning), "all members are on this machine");
 }
 
@@ -206,7 +206,7 @@ fn a_member_without_a_configuration_says_that_it_founds_a_cluster_of_its_own() {
         command.args(["serve", "--init", "--data"]).arg(root.path().join("n0")).current_dir(root.path());
         command.args(["--listen-peer", &format!("{address}:7100"), "--listen-client", &format!("{address}:7200")]);
         let mut member = Process::start(command.stderr(File::create(&log).unwrap()));
-        drop(connect((address, 7200).into()));
+        wait_until_open((address, 7200).into());
         assert_eq!(member.stop(Signal::TERM).0, Some(0));
         fs::read_to_string(&log).unwrap()
     };
@@ -216,21 +216,39 @@ fn a_member_without_a_configuration_says_that_it_founds_a_cluster_of_its_own() {
     assert!(!serve().contains(said), "the second start finds the cluster");
 }
 
-/// With few open files, HTTP has 256 connections.
+/// Of 600 open files, 280 are for clients.
 #[test]
 fn hundreds_of_evicted_connections_are_logged_in_a_few_lines() {
     let mut cluster = Cluster::prepare(1, "");
-    cluster.start_member_after(0, "ulimit -n 1000");
+    cluster.start_member_after(0, "ulimit -n 600");
+    cluster.leader();
     let address = cluster.http_address(0);
-    let _crowd: Vec<TcpStream> = (0..600).map(|_| connect(address)).collect();
+    let open = |_| {
+        let mut socket = connect(address);
+        socket.write_all(b"GET /livez HTTP/1.1\r\nHost: h\r\n\r\n").unwrap();
+        socket
+    };
+    let mut crowd: Vec<TcpStream> = (0..280).map(open).collect();
     let evicted = || {
         let (code, metrics) = get(address, "/metrics");
         assert_eq!(code, 200, "{metrics}");
-        let value = metrics.lines().find_map(|line| line.strip_prefix("ios_http_connections_evicted_total "));
+        let value = metrics.lines().find_map(|line| line.strip_prefix("ios_client_connections_evicted_total "));
         value.unwrap_or_else(|| panic!("{metrics}")).parse::<u64>().unwrap()
     };
-    eventually("all but 256 are closed", || evicted() >= 600 - 256);
-    let lines = || cluster.log(0).lines().filter(|line| line.contains("too many connections over HTTP")).count();
+    eventually("idle connections make room", || evicted() > 0);
+    crowd.extend((0..200).map(open));
+    eventually("many are closed", || evicted() >= 100);
+    let lines = || cluster.log(0).lines().filter(|line| line.contains("idle for longest")).count();
     eventually("it is logged", || lines() > 0);
     assert!(lines() < 8, "{}", cluster.log(0));
+}
+
+/// The client port answers probes, and refuses native requests at once.
+fn assert_is_starting(client: SocketAddr) {
+    assert_eq!((get(client, "/livez").0, get(client, "/readyz").0), (200, 503));
+    assert_eq!(ask_report(client, Span::secs(20)).unwrap_err().to_string(), "the member is still starting");
+}
+
+fn wait_until_open(client: SocketAddr) {
+    eventually("the member is open", || ask_report(client, Span::secs(5)).is_ok());
 }

@@ -81,7 +81,7 @@ fn every_rule_fires() {
     let terse = "/// Its id.\n\n".repeat(rules::TERSE_MAX + 1);
     let endless = "word ".repeat(2000);
     let recipe = "## Recipes\n| an item | `core/src/lib.rs`: `extern crate`, `mod gone` |\n";
-    let cases: [(rules::Rule, &str, &str, &str); 38] = [
+    let cases: [(rules::Rule, &str, &str, &str); 39] = [
         (rules::headers, "sim/src/a.rs", "use b;\n//! Late.\n", "opens without"),
         (rules::headers, "sim/src/a.rs", "// A comment.\n", "opens without"),
         (rules::terse_comments, "sim/src/a.rs", &terse, "a.rs: \"Its id.\""),
@@ -97,6 +97,7 @@ fn every_rule_fires() {
         (rules::std_in_core, "core/src/lib.rs", "//! Core.\n#![no_std]\n", "`#![forbid(unsafe_code)]` is gone"),
         (rules::service_in_the_protocol, "core/src/client/a.rs", "fn f<S: Service>() {}\n", "a.rs:1"),
         (rules::service_in_the_protocol, "core/src/wire/a.rs", "//! W.\nfn f(s: &dyn Service) {}\n", "a.rs:2"),
+        (rules::protocols_in_the_event_loop, "runtime/src/event_loop.rs", "//! Serves HTTP.\n", "must not know http"),
         (rules::linter_files, "core/clippy.toml", "", "one linter file"),
         (rules::manifests, "sim/Cargo.toml", "[package]\nname = \"sim\"\npublish = false\n", "inherit"),
         (rules::manifests, "cli/Cargo.toml", &manifest("cli", &[]).replace("publish = false", ""), "is not `publish"),

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 pub type Rule = fn(&Tree) -> Vec<String>;
 
 /// All rules.
-pub const ALL: [Rule; 16] = [
+pub const ALL: [Rule; 17] = [
     headers,
     terse_comments,
     leftovers,
@@ -19,6 +19,7 @@ pub const ALL: [Rule; 16] = [
     vague_names,
     std_in_core,
     service_in_the_protocol,
+    protocols_in_the_event_loop,
     linter_files,
     manifests,
     arrows,
@@ -136,6 +137,18 @@ pub fn service_in_the_protocol(tree: &Tree) -> Vec<String> {
         let code = text.lines().zip(1..).filter(|(line, _)| !line.trim_start().starts_with("//"));
         let traces = code.filter(|(line, _)| TRACES.iter().any(|trace| line.contains(trace)));
         problems.extend(traces.map(|(_, number)| format!("{path}:{number}: the protocol must not know the service")));
+    }
+    problems
+}
+
+/// The event loop exchanges only messages with the client side, and does not know what that speaks or serves.
+pub fn protocols_in_the_event_loop(tree: &Tree) -> Vec<String> {
+    let mut problems = Vec::new();
+    for (path, text) in tree.ending(".rs").filter(|(path, _)| path.starts_with("runtime/src/event_loop")) {
+        for (line, number) in text.to_lowercase().lines().zip(1..) {
+            let words = ["etcd", "http", "metrics"].into_iter().filter(|word| line.contains(word));
+            problems.extend(words.map(|word| format!("{path}:{number}: the event loop must not know {word}")));
+        }
     }
     problems
 }

@@ -218,7 +218,7 @@ pub struct Host {
     pub disk: Filled,
     /// Bytes of the machine's memory, or of the part that the process may use.
     pub memory: Filled,
-    /// Connections of clients.
+    /// Connections of clients, in all protocols.
     pub clients: Filled,
     /// Files that the process needs with the maximum number of connections, and the number that it may open.
     pub files: Filled,
@@ -228,9 +228,7 @@ pub struct Host {
     pub loopback: Option<String>,
     /// How long writes have waited without any progress of the log.
     pub commit_wait: Span,
-    /// Connections to the port for HTTP and clients of etcd.
-    pub http_clients: Filled,
-    /// Bytes of incomplete requests and unsent answers, at the port that is closest to its limit.
+    /// Bytes of incomplete requests and unsent answers, in all protocols.
     pub client_memory: Filled,
     /// The refusals of the last minute.
     pub refusals: Refusals,

@@ -14,8 +14,21 @@ const HTTP2: &[u8] = b"PRI";
 /// All bytes that such a client sends before its first frame.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
+/// The requests that a connection may make. Health checks and metrics are in every scope.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Scope {
+    Full,
+    /// It is above the limit on connections. Other requests are refused as overloaded.
+    Surplus,
+    /// Its address is only for monitoring. Other requests are forbidden.
+    Monitoring,
+}
+
 /// A connection whose first bytes choose its protocol.
 pub(crate) struct Connection {
+    pub scope: Scope,
+    /// Bytes in its buffers after the last turn.
+    pub memory: usize,
     /// When it was first looked at.
     since: Option<Time>,
     names: Rc<Names>,
@@ -27,7 +40,15 @@ pub(crate) struct Connection {
 
 impl Connection {
     pub fn new(names: Rc<Names>) -> Self {
-        Self { since: None, names, first: BytesMut::new(), has_ended: false, protocol: None }
+        Self {
+            scope: Scope::Full,
+            memory: 0,
+            since: None,
+            names,
+            first: BytesMut::new(),
+            has_ended: false,
+            protocol: None,
+        }
     }
 
     /// The protocol, once it is known.

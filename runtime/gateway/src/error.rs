@@ -79,6 +79,8 @@ pub(crate) const LEASE_NOT_FOUND: Error = Error::new(NotFound, "etcdserver: requ
 pub(crate) const LEASE_EXISTS: Error = Error::new(FailedPrecondition, "etcdserver: lease already exists");
 pub(crate) const TTL_TOO_LARGE: Error = Error::new(OutOfRange, "etcdserver: too large lease TTL");
 pub(crate) const TOO_MANY_REQUESTS: Error = Error::new(ResourceExhausted, "etcdserver: too many requests");
+pub(crate) const ONLY_MONITORING: Error =
+    Error::new(Code::PermissionDenied, "this address serves only health checks and metrics; use the `client` address");
 pub(crate) const NO_LEADER: Error = Error::new(Unavailable, "etcdserver: no leader");
 pub(crate) const NOT_LEADER: Error = Error::new(FailedPrecondition, "etcdserver: not leader");
 pub(crate) const BAD_TRANSFEREE: Error = Error::new(FailedPrecondition, "etcdserver: bad leader transferee");

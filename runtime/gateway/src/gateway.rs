@@ -1,9 +1,9 @@
-//! Joins connections, calls and services, and bounds what they hold.
+//! Joins connections, calls and services, and counts the memory that they hold.
 
 use crate::{
     browsers::Names,
     calls::{CallEvent, CallOutput, Calls},
-    connection::Connection,
+    connection::{Connection, Scope},
     error,
     ids::{CallId, HttpOrigin, HttpRequestId, StreamId},
     services,
@@ -20,7 +20,7 @@ use iosdb_core::{
     ids::ConnectionId,
     interface::Input,
     membership::Edit,
-    message::{ClientResponse, Filled, Refusals},
+    message::ClientResponse,
     time::Time,
 };
 use std::{
@@ -37,17 +37,13 @@ const DECOMPRESSED_PER_TURN: usize = 4 << 20;
 pub struct Limits {
     /// Calls that are served at the same time, running watches included. Further ones are refused.
     pub calls: usize,
-    /// Bytes of incomplete messages and unread replies, and of everything that waits inside calls. Above it, the
-    /// connection that holds most is closed. One reply may have a quarter of it.
-    pub held: usize,
-    /// Connections that may wait for the cluster. Requests on further ones are refused, so that the driver can always
-    /// close an idle connection to make room for a health check.
-    pub busy: usize,
+    /// Bytes of one reply. The driver bounds the sum: see [`Gateway::memory`].
+    pub reply: usize,
 }
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { calls: 1 << 16, held: 512 << 20, busy: 1 << 16 }
+        Self { calls: 1 << 16, reply: 128 << 20 }
     }
 }
 
@@ -55,6 +51,7 @@ impl Default for Limits {
 #[derive(Debug)]
 pub struct HttpRequest {
     pub id: HttpRequestId,
+    pub scope: Scope,
     pub request: Request<Bytes>,
 }
 
@@ -73,8 +70,8 @@ pub struct Gateway {
     /// Connections with compressed messages, and the one at which their rotation goes on.
     compressed: BTreeSet<ConnectionId>,
     decompress_next: ConnectionId,
-    /// Bytes that each connection holds, if any, besides those inside its calls.
-    held: BTreeMap<ConnectionId, usize>,
+    /// The sum of [`Connection::memory`].
+    memory: usize,
     closed: Vec<(ConnectionId, String)>,
     calls: Calls,
     shared_replies: SharedReplies,
@@ -87,7 +84,7 @@ pub struct Gateway {
     /// Number of calls and unanswered requests of each connection that has any.
     busy: BTreeMap<ConnectionId, usize>,
     responses: BTreeMap<u16, u64>,
-    refusals: Refusals,
+    refused_calls: u64,
 }
 
 impl Gateway {
@@ -101,9 +98,9 @@ impl Gateway {
             unsent: BTreeSet::new(),
             compressed: BTreeSet::new(),
             decompress_next: ConnectionId(0),
-            held: BTreeMap::new(),
+            memory: 0,
             closed: Vec::new(),
-            calls: Calls::new(scheme, limits.held / 4, seed),
+            calls: Calls::new(scheme, limits.reply, seed),
             shared_replies: SharedReplies::default(),
             outcomes: Vec::new(),
             stream_of: BTreeMap::new(),
@@ -112,7 +109,7 @@ impl Gateway {
             unanswered: BTreeSet::new(),
             busy: BTreeMap::new(),
             responses: BTreeMap::new(),
-            refusals: Refusals::default(),
+            refused_calls: 0,
         }
     }
 
@@ -139,6 +136,17 @@ impl Gateway {
         self.active.insert(connection);
     }
 
+    /// Restricts the further requests of a connection, or lifts a restriction.
+    pub fn set_scope(&mut self, connection: ConnectionId, scope: Scope) {
+        if let Some(open) = self.connections.get_mut(&connection) {
+            open.scope = scope;
+        }
+    }
+
+    fn scope(&self, connection: ConnectionId) -> Scope {
+        self.connections[&connection].scope
+    }
+
     /// Takes received bytes.
     pub fn receive(&mut self, connection: ConnectionId, bytes: &[u8]) {
         if let Some(open) = self.connections.get_mut(&connection) {
@@ -148,8 +156,8 @@ impl Gateway {
     }
 
     pub fn disconnect(&mut self, connection: ConnectionId) {
-        if self.connections.remove(&connection).is_some() {
-            self.held.remove(&connection);
+        if let Some(closed) = self.connections.remove(&connection) {
+            self.memory -= closed.memory;
             self.cancel_all(connection);
         }
     }
@@ -200,9 +208,9 @@ impl Gateway {
         self.call_of.range(StreamId::all_of(connection)).next().is_some()
     }
 
-    /// Whether so many connections are busy that the last request should not wait for the cluster.
-    pub fn is_crowded(&self) -> bool {
-        self.busy.len() > self.limits.busy
+    /// Number of open connections.
+    pub fn connections(&self) -> usize {
+        self.connections.len()
     }
 
     /// Number of open watches at the member.
@@ -215,20 +223,24 @@ impl Gateway {
         &self.responses
     }
 
-    /// How often clients were turned away at one of the [`Limits`], or because the cluster was overloaded.
-    pub fn refusals(&self) -> Refusals {
-        self.refusals
+    /// Number of calls that were refused as too many, by the gateway or by an overloaded cluster.
+    pub fn refused_calls(&self) -> u64 {
+        self.refused_calls
     }
 
-    /// Bytes held for all clients, out of [`Limits::held`].
-    pub fn memory(&self) -> Filled {
-        let used = self.held.values().sum::<usize>() + self.calls.memory();
-        Filled { used: used as u64, limit: self.limits.held as u64 }
+    /// Bytes of incomplete messages, unread replies, and everything that waits inside calls. The driver bounds them: it
+    /// closes connections.
+    pub fn memory(&self) -> usize {
+        self.memory + self.calls.memory()
     }
 
-    /// Whether [`Gateway::take_requests`] has any.
-    pub fn has_requests(&self) -> bool {
-        !self.requests.is_empty()
+    /// The share of each connection in [`Gateway::memory`].
+    pub fn memory_by_connection(&self) -> BTreeMap<ConnectionId, usize> {
+        let mut all: BTreeMap<_, _> = self.connections.iter().map(|(id, open)| (*id, open.memory)).collect();
+        for (call, stream) in &self.stream_of {
+            *all.entry(stream.connection).or_default() += self.calls.memory_of(*call);
+        }
+        all
     }
 
     /// Requests for the driver. It must answer each, sooner or later.
@@ -340,7 +352,6 @@ impl Gateway {
                 self.advance(now, connection);
             }
         }
-        self.limit_memory();
     }
 
     /// Delivers compressed messages of the connections in rotation, until `budget` is used up.
@@ -378,6 +389,8 @@ impl Gateway {
         if result.is_ok() && connection.protocol().is_some_and(Protocol::has_compressed) {
             self.compressed.insert(number);
         }
+        let memory = connection.protocol().map_or(0, Protocol::held);
+        self.memory = self.memory - std::mem::replace(&mut connection.memory, memory) + memory;
         self.unsent.insert(number);
         for event in events {
             self.handle(number, event);
@@ -435,7 +448,11 @@ impl Gateway {
             Event::Request { stream, request } => {
                 *self.busy.entry(connection).or_default() += 1;
                 self.unanswered.insert(id(stream));
-                self.requests.push(HttpRequest { id: HttpRequestId(HttpOrigin::Client(id(stream))), request });
+                self.requests.push(HttpRequest {
+                    id: HttpRequestId(HttpOrigin::Client(id(stream))),
+                    scope: self.scope(connection),
+                    request,
+                });
             }
             Event::Responded(status) => *self.responses.entry(status.as_u16()).or_default() += 1,
         }
@@ -448,9 +465,11 @@ impl Gateway {
     }
 
     fn open(&mut self, stream: StreamId, path: &str, needs_leader: bool) {
-        let is_crowded = self.busy.len() >= self.limits.busy && !self.is_busy(stream.connection);
-        self.refusals.connections += u64::from(is_crowded);
-        let refusal = if self.calls.len() >= self.limits.calls || is_crowded {
+        let is_probe = || matches!(path, "/grpc.health.v1.Health/Check" | "/grpc.health.v1.Health/List");
+        let scope = self.scope(stream.connection);
+        let refusal = if scope == Scope::Monitoring && !is_probe() {
+            error::ONLY_MONITORING
+        } else if self.calls.len() >= self.limits.calls || (scope == Scope::Surplus && !is_probe()) {
             error::TOO_MANY_REQUESTS
         } else if !self.calls.has_member() || (needs_leader && !self.calls.has_leader()) {
             error::NO_LEADER
@@ -467,7 +486,7 @@ impl Gateway {
     }
 
     fn finish(&mut self, stream: StreamId, result: Result<(), error::Error>) {
-        self.refusals.requests += u64::from(result == Err(error::TOO_MANY_REQUESTS));
+        self.refused_calls += u64::from(result == Err(error::TOO_MANY_REQUESTS));
         if let Some(protocol) = self.protocol_mut(stream.connection) {
             protocol.finish(stream.number, result);
             self.active.insert(stream.connection);
@@ -491,7 +510,11 @@ impl Gateway {
                 }
                 CallOutput::CheckReadiness(check) => {
                     let request = Request::get("/readyz").body(Bytes::new()).expect("the path is valid");
-                    self.requests.push(HttpRequest { id: HttpRequestId(HttpOrigin::ReadinessCheck(check)), request });
+                    self.requests.push(HttpRequest {
+                        id: HttpRequestId(HttpOrigin::ReadinessCheck(check)),
+                        scope: Scope::Monitoring,
+                        request,
+                    });
                 }
                 CallOutput::Executed(id, outcome) => self.outcomes.push((id, outcome)),
             }
@@ -504,26 +527,5 @@ impl Gateway {
         self.call_of.remove(&stream);
         self.leave(stream.connection);
         Some(stream)
-    }
-
-    /// Closes the connections that hold most, while all together hold too much.
-    fn limit_memory(&mut self) {
-        // Only connections that were active can hold more than before.
-        for number in &self.unsent {
-            match self.connections.get(number).and_then(Connection::protocol).map_or(0, Protocol::held) {
-                0 => _ = self.held.remove(number),
-                held => _ = self.held.insert(*number, held),
-            }
-        }
-        while self.memory().exceeds(100) {
-            let mut all = self.held.clone();
-            for (call, stream) in &self.stream_of {
-                *all.entry(stream.connection).or_default() += self.calls.memory_of(*call);
-            }
-            let Some((most, _)) = all.into_iter().max_by_key(|(_, held)| *held) else { return };
-            self.held.remove(&most);
-            self.refusals.out_of_memory += 1;
-            self.close(most, "it holds most of the memory for clients, which is used up".to_owned());
-        }
     }
 }

@@ -40,6 +40,7 @@ mod version;
 #[cfg(test)]
 mod tests;
 
+pub use connection::Scope;
 pub use gateway::{Gateway, HttpRequest, Limits};
 pub use grpc::percent_decoded;
 pub use ids::HttpRequestId;

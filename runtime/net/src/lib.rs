@@ -1,12 +1,33 @@
-//! What the server and the client of Ios share: sockets with buffers, frames, name resolution, clock and timers.
+//! The connection layer of Ios: the sockets below links between members, native clients, HTTP and gRPC.
+//!
+//! A [`Listener`] accepts connections. Each is a [`Pipe`]: a non-blocking socket with a send queue, and with TLS if the
+//! feature `tls` is on. There is no thread and no async runtime; the owner polls with `mio`.
+//!
+//! ```
+//! use iosdb_net::{Listener, clock::Clock};
+//! use mio::{Events, Poll, Token};
+//!
+//! let (mut poll, mut events) = (Poll::new()?, Events::with_capacity(8));
+//! let mut listener = Listener::bind("127.0.0.1:0", "clients")?.listen(None)?;
+//! let client = std::net::TcpStream::connect(listener.address()?)?;
+//! let (mut pipe, _address) = listener.accept(Clock::default().now()).remove(0);
+//! pipe.register(poll.registry(), Token(0))?;
+//! pipe.push_chunks(&["hello".into()]);
+//! poll.poll(&mut events, None)?;
+//! events.iter().for_each(|event| pipe.ready(event));
+//! pipe.flush(None)?;
+//! assert_eq!(client.peek(&mut [0; 8])?, 5);
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//! [`Stream`] decodes the frames on a pipe, and [`IoBatch`] serves many pipes with one system call.
 
-pub mod acceptor;
 pub mod clock;
 #[cfg_attr(
     not(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64"))),
     path = "no_io_uring.rs"
 )]
 pub mod io_uring;
+mod listener;
 pub mod log_limiter;
 pub mod names;
 pub mod pipe;
@@ -14,13 +35,25 @@ pub mod read_buffer;
 pub mod slab;
 pub mod stream;
 pub mod timer;
-#[cfg(feature = "tls")]
+#[cfg_attr(not(feature = "tls"), path = "no_tls.rs")]
 pub mod tls;
+
+pub use io_uring::{BATCH_MAX, BATCH_MIN, BatchRead, IoBatch};
+pub use listener::{BoundSocket, ListenError, Listener};
+pub use log_limiter::LogLimiter;
+pub use pipe::{Broken, Pipe};
+pub use read_buffer::ReadBuffer;
+pub use slab::{Slab, list_once};
+pub use stream::{Lost, PROGRESS_EVERY, Stream};
+pub use timer::Timer;
 
 use std::{
     fs::File,
     io::{self, Read},
 };
+
+/// The name of the native protocol in a TLS handshake.
+pub const NATIVE_ALPN: &[u8] = b"ios";
 
 /// 128 random bits from the operating system.
 pub fn random() -> io::Result<u128> {

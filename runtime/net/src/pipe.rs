@@ -1,13 +1,13 @@
-//! A non-blocking TCP connection with a send queue. Small pieces are gathered, so that they leave with few system
-//! calls.
+//! A non-blocking TCP connection with a send queue and optional TLS. Small pieces are gathered, so that they leave with
+//! few system calls.
 //!
 //! Events are edge-triggered: `readable` and `writable` stay set after an event until a call would block, or a read
 //! does not fill its buffer.
 
-use crate::io_uring::BatchRead;
+use crate::{io_uring::BatchRead, tls::Session};
 use bytes::{Bytes, BytesMut};
 use iosdb_core::wire::Encoded;
-use mio::net::TcpStream;
+use mio::{Interest, Registry, Token, net::TcpStream};
 use rustix::net::sockopt;
 use std::{
     collections::VecDeque,
@@ -28,9 +28,12 @@ const KEPT: usize = 8 << 10;
 /// Maximum bytes read from one connection in one loop iteration, so that a busy one does not starve the others.
 const SHARE_MAX: usize = 256 << 10;
 
+/// A connection. Its owner reads and writes plain text, with or without TLS.
 #[derive(Debug)]
 pub struct Pipe {
     socket: TcpStream,
+    /// With TLS, the queues below hold encrypted bytes.
+    tls: Option<Box<Session>>,
     readable: bool,
     writable: bool,
     /// The other end sends no more data. Data that it sent before may still wait here.
@@ -49,6 +52,8 @@ pub enum Broken {
     Closed,
     /// A system call failed.
     Error(io::Error),
+    /// The other end has violated TLS. The send queue has an alert for it.
+    Tls(String),
 }
 
 impl fmt::Display for Broken {
@@ -56,18 +61,36 @@ impl fmt::Display for Broken {
         match self {
             Broken::Closed => f.write_str("closed by the other end"),
             Broken::Error(error) => error.fmt(f),
+            Broken::Tls(why) => f.write_str(why),
         }
     }
 }
+
+impl std::error::Error for Broken {}
 
 impl Pipe {
     /// Takes a connection that is established, or being established.
     pub fn new(socket: TcpStream) -> Self {
         let (queue, small) = (VecDeque::new(), BytesMut::new());
-        Self { socket, readable: false, writable: false, ended: false, queue, small, queued: 0 }
+        Self { socket, tls: None, readable: false, writable: false, ended: false, queue, small, queued: 0 }
     }
 
-    /// The connection, to register it with a poll.
+    /// Encrypts the connection, before anything is read or queued. The handshake needs a flush after each read.
+    pub fn with_tls(self, session: Session) -> Self {
+        Self { tls: Some(Box::new(session)), ..self }
+    }
+
+    /// The TLS session, which knows the protocol and the identity of the other end.
+    pub fn tls(&mut self) -> Option<&mut Session> {
+        self.tls.as_deref_mut()
+    }
+
+    /// Makes a poll report events for [`Pipe::ready`].
+    pub fn register(&mut self, registry: &Registry, token: Token) -> io::Result<()> {
+        registry.register(&mut self.socket, token, Interest::READABLE | Interest::WRITABLE)
+    }
+
+    /// The socket below TLS and the send queue.
     pub fn socket(&mut self) -> &mut TcpStream {
         &mut self.socket
     }
@@ -86,7 +109,7 @@ impl Pipe {
     }
 
     /// Turns off Nagle's algorithm, so that small messages are sent at once.
-    pub fn tune(&self) -> io::Result<()> {
+    pub(crate) fn tune(&self) -> io::Result<()> {
         self.socket.set_nodelay(true)
     }
 
@@ -128,11 +151,11 @@ impl Pipe {
 
     /// Bytes waiting to be sent.
     pub fn queued(&self) -> usize {
-        self.queued
+        self.queued + self.tls.as_ref().map_or(0, |tls| tls.unsent())
     }
 
     /// Reads once into `scratch`. Returns the number of bytes, or `None` if no data is available.
-    pub fn read(&mut self, scratch: &mut [u8]) -> Result<Option<usize>, Broken> {
+    fn read(&mut self, scratch: &mut [u8]) -> Result<Option<usize>, Broken> {
         while self.readable {
             let result = self.socket.read(scratch);
             if let Some(read) = self.has_read(result, scratch.len())? {
@@ -163,28 +186,55 @@ impl Pipe {
         self.readable.then(|| self.socket.as_fd())
     }
 
-    /// Passes available data to `each`, up to about `share` bytes. First comes what an io_uring batch has read `ahead`;
-    /// the rest is read through `scratch`.
+    /// Passes available data to `each`, until about `share` bytes are read, and subtracts those from it. First comes
+    /// what an io_uring batch has read `ahead`; the rest is read through `scratch`.
     pub fn read_share<E: From<Broken>>(
         &mut self,
         ahead: Option<BatchRead<'_>>,
-        share: usize,
+        share: &mut usize,
         scratch: &mut [u8],
         mut each: impl FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
+        let rest = share.saturating_sub(SHARE_MAX);
         if let Some(BatchRead { result, buffer }) = ahead
             && let Some(read) = self.has_read(result, buffer.len())?
         {
-            each(&buffer[..read])?;
+            *share = share.saturating_sub(read);
+            self.deliver(&buffer[..read], &mut each)?;
         }
-        let mut share = share.min(SHARE_MAX);
-        while share > 0
+        while *share > rest
             && let Some(read) = self.read(scratch)?
         {
-            share = share.saturating_sub(read);
-            each(&scratch[..read])?;
+            *share = share.saturating_sub(read);
+            self.deliver(&scratch[..read], &mut each)?;
         }
         Ok(())
+    }
+
+    /// Passes the plain text of received bytes to `each`.
+    #[inline]
+    fn deliver<E: From<Broken>>(
+        &mut self,
+        bytes: &[u8],
+        each: &mut impl FnMut(&[u8]) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let Some(tls) = &mut self.tls else { return each(bytes) };
+        let mut result = Ok(());
+        let decrypted = tls.receive(bytes, |plain| {
+            if result.is_ok() {
+                result = each(plain);
+            }
+        });
+        self.queue_encrypted();
+        result.and(decrypted.map_err(|why| Broken::Tls(why).into()))
+    }
+
+    /// Moves the output of TLS to the send queue.
+    fn queue_encrypted(&mut self) {
+        if let Some(output) = self.tls.as_mut().map(|tls| tls.take_output()).filter(|output| !output.is_empty()) {
+            self.queued += output.len();
+            self.queue.push_back(output.into());
+        }
     }
 
     /// Queues one frame.
@@ -197,7 +247,7 @@ impl Pipe {
 
     pub fn push_chunks(&mut self, chunks: &[Bytes]) {
         for chunk in chunks {
-            if chunk.len() <= SMALL {
+            if chunk.len() <= SMALL || self.tls.is_some() {
                 self.push_copy(chunk);
             } else {
                 self.line_up();
@@ -208,6 +258,9 @@ impl Pipe {
     }
 
     fn push_copy(&mut self, piece: &[u8]) {
+        if let Some(tls) = &mut self.tls {
+            return tls.send(piece);
+        }
         self.queued += piece.len();
         self.small.extend_from_slice(piece);
     }
@@ -234,6 +287,7 @@ impl Pipe {
         if let Some(result) = ahead {
             self.has_written(result)?;
         }
+        self.queue_encrypted();
         while self.writable && self.queued > 0 {
             let result = self.write();
             self.has_written(result)?;
@@ -267,8 +321,14 @@ impl Pipe {
         self.socket.write_vectored(&pieces[..count])
     }
 
+    /// Queues the end of the TLS session, if there is one. Nothing may be queued afterwards.
+    pub fn finish(&mut self) {
+        self.tls.iter_mut().for_each(|tls| tls.close());
+        self.queue_encrypted();
+    }
+
     /// Closes the sending direction. The other end may still send.
-    pub fn end(&self) -> io::Result<()> {
+    pub fn shut_down(&self) -> io::Result<()> {
         self.socket.shutdown(Shutdown::Write)
     }
 

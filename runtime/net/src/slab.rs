@@ -66,8 +66,8 @@ impl<T> Slab<T> {
         self.taken
     }
 
-    pub fn values(&self) -> impl Iterator<Item = &T> {
-        self.slots.iter().filter_map(|slot| slot.value.as_ref())
+    pub fn iter(&self) -> impl Iterator<Item = (u64, &T)> {
+        self.slots.iter().filter_map(|slot| Some((slot.key, slot.value.as_ref()?)))
     }
 
     pub fn iter_mut(&mut self) -> impl Iterator<Item = (u64, &mut T)> {
@@ -106,7 +106,7 @@ mod tests {
         assert!(!keys.contains(&next));
         assert_eq!((slab.get(next), slab.get(keys[1]), slab.get(99)), (Some(&"d"), None, None));
         assert!(slab.get_mut(next).is_some() && slab.get_mut(keys[1]).is_none());
-        assert_eq!(slab.values().copied().collect::<Vec<_>>(), ["a", "d", "c"]);
+        assert_eq!(slab.iter().map(|(_, value)| *value).collect::<Vec<_>>(), ["a", "d", "c"]);
         assert_eq!(slab.insert("e"), 3);
     }
 }

@@ -95,7 +95,7 @@ impl<M: Framed> Stream<M> {
         mut each: impl FnMut(M),
     ) -> Result<(), Lost> {
         let Self { pipe, reader } = self;
-        pipe.read_share(ahead, usize::MAX, &mut read_buffer.scratch, |mut bytes| {
+        pipe.read_share(ahead, &mut { usize::MAX }, &mut read_buffer.scratch, |mut bytes| {
             while let Some(message) = reader.read(&mut bytes, &mut read_buffer.payloads)? {
                 each(message);
             }

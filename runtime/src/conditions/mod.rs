@@ -277,8 +277,7 @@ fn connections_refused(report: &Report) -> Option<String> {
 }
 
 fn connections_nearly_full(Report { host, .. }: &Report) -> Option<String> {
-    let amounts = [(host.clients, "clients"), (host.http_clients, "clients of etcd and HTTP")];
-    first_amount(&amounts, is_nearly_full).map(|amount| format!("{amount} are connected"))
+    first_amount(&[(host.clients, "clients")], is_nearly_full).map(|amount| format!("{amount} are connected"))
 }
 
 fn client_memory(Report { host, .. }: &Report) -> Option<String> {

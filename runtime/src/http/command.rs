@@ -20,15 +20,15 @@ use iosdb_store::text;
 
 /// A command for the service.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Command {
-    pub(crate) access: Access,
-    pub(crate) payload: Bytes,
-    pub(crate) form: Form,
+pub(super) struct Command {
+    pub(super) access: Access,
+    pub(super) payload: Bytes,
+    pub(super) form: Form,
 }
 
 /// How to show the reply of the service.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Form {
+pub(super) enum Form {
     /// As text, like the command line. The request is needed to understand the reply.
     Text(Bytes),
     /// The value that was read, as the plain body.
@@ -74,7 +74,7 @@ fn parse(request: &Request<Bytes>) -> Result<(Access, Bytes), Response> {
 }
 
 /// The response for the outcome of a command.
-pub(crate) fn answer(outcome: &Outcome, form: &Form) -> Response {
+pub(super) fn answer(outcome: &Outcome, form: &Form) -> Response {
     match outcome {
         Outcome::Done { revision, reply } => match form {
             Form::Text(request) => {

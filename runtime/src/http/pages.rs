@@ -1,39 +1,38 @@
-//! Routes each path to its page. Pages are rendered from a [`MemberStatus`]; only commands go to the cluster.
+//! The route of each path.
 
 use super::{
-    VERSION, checks,
+    checks,
     command::{self, Command},
     keys, probes,
     response::Response,
 };
-use crate::metrics::{self, MemberStatus, Registry};
+use crate::{
+    VERSION,
+    metrics::{self, Registry},
+    seam::Diagnostics,
+};
 use bytes::Bytes;
 use http::{Method, Request, Uri};
 use iosdb_core::message::Report;
 use iosdb_gateway::{
-    Version,
+    Scope, Version,
     browsers::{self, Names},
 };
 
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Page {
-    Ready(Response),
-    /// A command to send to the cluster first.
-    Ask(Command),
+/// What to do with a request.
+pub(super) enum Route {
+    Respond(Response),
+    /// Call [`render`] with the diagnostics of the node.
+    Render,
+    /// Send a command to the cluster.
+    Execute(Command),
 }
 
 const PATHS: &str = "there are /metrics, /livez, /readyz, /readyz?verbose, /health, /version, \
                          /keys/NAME to GET, PUT and DELETE, /request/COMMAND/WORD/... such as /request/update/A/3, \
                          and POST /request with a line as its body";
 
-/// Handles one request.
-pub(crate) fn page(
-    request: &Request<Bytes>,
-    status: &MemberStatus,
-    registry: &Registry,
-    names: &Names,
-    etcd_version: Version,
-) -> Page {
+pub(super) fn route(request: &Request<Bytes>, scope: Scope, names: &Names, etcd_version: Version) -> Route {
     let path = request.uri().path();
     let is_key = path.starts_with(keys::PREFIX);
     let is_command = path == "/request" || path.starts_with("/request/");
@@ -43,35 +42,48 @@ pub(crate) fn page(
             (_, true) => command::METHODS,
             _ => "GET, HEAD, OPTIONS",
         };
-        return Page::Ready(Response::text(200, methods).with("Allow", methods));
+        return Route::Respond(Response::text(200, methods).with("Allow", methods));
     }
     if is_key || is_command {
-        let command = if is_key { keys::read(request) } else { command::read(request) };
+        let command = match scope {
+            Scope::Full if is_key => keys::read(request),
+            Scope::Full => command::read(request),
+            Scope::Surplus => Err(Response::text(503, "not done: too many clients are connected; try again")),
+            Scope::Monitoring => {
+                Err(Response::text(403, "this address serves only health checks and metrics; use the `client` address"))
+            }
+        };
         let checked = command.and_then(|command| {
             let check = browsers::check(request, names, command.access);
             check.map(|()| command).map_err(|why| Response::text(403, why))
         });
-        return checked.map_or_else(Page::Ready, Page::Ask);
+        return checked.map_or_else(Route::Respond, Route::Execute);
     }
     let probe = ["/livez", "/readyz"].into_iter().find(|probe| probes::is_below(path, probe));
-    let response = match probe.unwrap_or(path) {
+    Route::Respond(match probe.unwrap_or(path) {
         "/metrics" | "/livez" | "/readyz" | "/health" | "/version"
             if ![Method::GET, Method::HEAD].contains(request.method()) =>
         {
             Response::text(405, format!("{path} is read with GET or HEAD")).with("Allow", "GET, HEAD, OPTIONS")
         }
-        "/metrics" => Response::text(200, registry.render(status)).typed(metrics::CONTENT_TYPE),
+        "/metrics" | "/readyz" | "/health" => return Route::Render,
         "/livez" => probes::livez(request.uri()),
-        "/readyz" => probes::readyz(request.uri(), &status.report),
-        "/health" => health(request.uri(), &status.report),
         "/version" => version(etcd_version),
         _ => Response::text(404, format!("nothing is here; {PATHS}")),
-    };
-    Page::Ready(response)
+    })
+}
+
+/// The page for a request with the route [`Route::Render`].
+pub(super) fn render(uri: &Uri, diagnostics: &Diagnostics, registry: &Registry) -> Response {
+    match uri.path() {
+        "/metrics" => Response::text(200, registry.render(diagnostics)).typed(metrics::CONTENT_TYPE),
+        "/health" => health(uri, &diagnostics.report),
+        _ => probes::readyz(uri, &diagnostics.report),
+    }
 }
 
 /// The response to any request while the member is starting. Metrics would be wrong, so they are not served.
-pub(crate) fn while_opening(request: &Request<Bytes>, etcd_version: Version) -> Response {
+pub(super) fn while_opening(request: &Request<Bytes>, etcd_version: Version) -> Response {
     const WHY: &str = "opening: this member is reading its state or waiting for its own address";
     match request.uri().path() {
         path if probes::is_below(path, "/livez") => probes::livez(request.uri()),

@@ -3,19 +3,19 @@
 use bytes::Bytes;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Response {
+pub(super) struct Response {
     pub(super) status: u16,
     content_type: &'static str,
     /// Headers besides those of every response.
     headers: Vec<(&'static str, String)>,
-    pub(crate) body: Bytes,
+    pub(super) body: Bytes,
 }
 
 const TEXT: &str = "text/plain; charset=utf-8";
 
 impl Response {
     /// A plain-text response. Adds a final line break if there is none.
-    pub(crate) fn text(status: u16, text: impl Into<String>) -> Self {
+    pub(super) fn text(status: u16, text: impl Into<String>) -> Self {
         let mut body = text.into();
         if !body.ends_with('\n') {
             body.push('\n');
@@ -40,7 +40,7 @@ impl Response {
     }
 
     /// The response for the connection. `nosniff` keeps browsers from treating a stored value as a page or script.
-    pub(crate) fn into_http(self) -> http::Response<Bytes> {
+    pub(super) fn into_http(self) -> http::Response<Bytes> {
         let mut response = http::Response::builder()
             .status(self.status)
             .header("Content-Type", self.content_type)

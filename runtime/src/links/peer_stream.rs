@@ -9,8 +9,7 @@ use iosdb_core::{
     wire::{ECHO, Encoded, Encoder, FrameError, LinkReader, Outbox, Received},
 };
 use iosdb_net::{pipe::Pipe, read_buffer::ReadBuffer, stream::Lost};
-use mio::net::TcpStream;
-use std::{io::Write, sync::Arc};
+use std::sync::Arc;
 
 /// Maximum bytes that wait for the socket. Bulk data takes at most one window of them.
 const UNSENT_MAX: usize = 16 << 20;
@@ -30,8 +29,8 @@ pub(super) struct PeerStream {
 }
 
 impl PeerStream {
-    pub(super) fn new(socket: TcpStream, options: &Options) -> Self {
-        Self { pipe: Pipe::new(socket), reader: LinkReader::default(), outbox: Outbox::new(options) }
+    pub(super) fn new(pipe: Pipe, options: &Options) -> Self {
+        Self { pipe, reader: LinkReader::default(), outbox: Outbox::new(options) }
     }
 
     /// Queues a control frame for the socket. Returns false if there is no room for it.
@@ -48,8 +47,9 @@ impl PeerStream {
     pub(super) fn reject_client(&mut self) {
         let message = PeerMessage::PreVote { view: View::ZERO };
         if let Ok(chunks) = Encoder::default().encode(&message) {
+            self.pipe.push_chunks(chunks);
             // If this fails, the client only sees the end of the connection.
-            let _ = self.pipe.socket().write(&chunks.concat());
+            let _ = self.pipe.flush(None);
         }
     }
 
@@ -86,7 +86,7 @@ impl PeerStream {
     ) -> Result<(), Lost> {
         let Self { pipe, reader, outbox } = self;
         let (mut echoes, mut is_reported) = (0, false);
-        let read = pipe.read_share(None, usize::MAX, &mut buffer.scratch, |mut bytes| {
+        let read = pipe.read_share(None, &mut { usize::MAX }, &mut buffer.scratch, |mut bytes| {
             while let Some(received) = reader.read(&mut bytes, &mut buffer.payloads)? {
                 let is_transferring = match received {
                     Received::Message(message) => {

@@ -17,11 +17,11 @@
 //! incomplete frame of each lane is kept.
 
 use super::{
-    Source,
     peer_stream::{Arrival, PeerStream},
     reachability::Reachability,
 };
 use crate::metrics::{self, Counter};
+use crate::source::Source;
 use bytes::Bytes;
 use iosdb_core::{
     ids::{NodeId, NodeSet},
@@ -32,7 +32,7 @@ use iosdb_core::{
     wire::{FrameError, Kind},
 };
 use iosdb_net::{
-    acceptor::Acceptor,
+    Listener, Pipe,
     io_uring::IoBatch,
     log_limiter::LogLimiter,
     names::{Address, Resolver},
@@ -40,11 +40,7 @@ use iosdb_net::{
     slab::{Slab, list_once},
     stream::Lost,
 };
-use mio::{
-    Interest, Registry, Waker,
-    event::Event,
-    net::{TcpListener, TcpStream},
-};
+use mio::{Registry, Waker, event::Event, net::TcpStream};
 use std::{
     collections::{BTreeMap, VecDeque},
     io,
@@ -76,7 +72,7 @@ pub(crate) struct Peers {
     listed: BTreeMap<NodeId, String>,
     /// The timing of this member, from which links derive their windows.
     options: Options,
-    acceptor: Acceptor,
+    listener: Listener,
     sockets: Slab<Socket>,
     /// Connections with an event, unread data or a passed deadline, without duplicates. Some may be closed already.
     ready: Vec<u64>,
@@ -132,7 +128,7 @@ impl Peers {
         me: NodeId,
         addresses: &BTreeMap<NodeId, String>,
         options: &Options,
-        listener: TcpListener,
+        listener: Listener,
         waker: &Arc<Waker>,
         metrics: &metrics::Registry,
         now: Time,
@@ -142,7 +138,7 @@ impl Peers {
             me,
             listed: addresses.clone(),
             options: options.clone(),
-            acceptor: Acceptor::new(listener, "peers"),
+            listener,
             sockets: Slab::default(),
             ready: Vec::new(),
             unsent: Vec::new(),
@@ -196,13 +192,13 @@ impl Peers {
     }
 
     /// The listening socket, to register it with a poll.
-    pub(crate) fn listener(&mut self) -> &mut TcpListener {
-        self.acceptor.listener()
+    pub(crate) fn listener(&mut self) -> &mut Listener {
+        &mut self.listener
     }
 
     /// Takes note that the poll reported waiting connections.
     pub(crate) fn listener_ready(&mut self) {
-        self.acceptor.ready();
+        self.listener.ready();
         self.due = Time::ZERO;
     }
 
@@ -264,7 +260,7 @@ impl Peers {
 
     /// Marks connections whose deadline has passed as ready, and computes the next deadline.
     fn update_deadline(&mut self, now: Time) {
-        let deadlines = [self.acceptor.deadline(), self.reachability.deadline()];
+        let deadlines = [self.listener.deadline(), self.reachability.deadline()];
         self.due = deadlines.into_iter().flatten().min().unwrap_or(Time::NEVER);
         for (number, socket) in self.sockets.iter_mut() {
             match socket.stage {
@@ -324,7 +320,7 @@ impl Peers {
     }
 
     fn accept(&mut self, now: Time, registry: &Registry, inputs: &mut VecDeque<Input>) {
-        for (socket, address) in self.acceptor.accept(now) {
+        for (pipe, address) in self.listener.accept(now) {
             let unidentified = self.sockets.iter_mut().filter_map(|(number, socket)| match socket.stage {
                 Stage::Unidentified { until } => Some((until, number)),
                 _ => None,
@@ -335,7 +331,7 @@ impl Peers {
                 self.close(now, oldest, "it sent no Hello, and too many others connected", inputs);
             }
             let stage = Stage::Unidentified { until: now + IDENTIFY_WITHIN };
-            if let Err(error) = self.adopt(socket, stage, registry)
+            if let Err(error) = self.adopt(pipe, stage, registry)
                 && let Some(suppressed) = self.setup_failures.record(now)
             {
                 tracing::warn!(%address, %error, suppressed, "could not set up a connection to the peer port");
@@ -343,17 +339,10 @@ impl Peers {
         }
     }
 
-    fn adopt(&mut self, socket: TcpStream, stage: Stage, registry: &Registry) -> io::Result<()> {
+    fn adopt(&mut self, pipe: Pipe, stage: Stage, registry: &Registry) -> io::Result<()> {
         let number = self.sockets.next_key();
-        let mut stream = PeerStream::new(socket, &self.options);
-        if matches!(stage, Stage::Unidentified { .. }) {
-            stream.pipe.tune()?;
-        }
-        registry.register(
-            stream.pipe.socket(),
-            Source::Peer(number).token(),
-            Interest::READABLE | Interest::WRITABLE,
-        )?;
+        let mut stream = PeerStream::new(pipe, &self.options);
+        stream.pipe.register(registry, Source::Peer(number).token())?;
         self.sockets.insert(Socket { stream, stage, ready: false, unsent: false });
         Ok(())
     }
@@ -398,7 +387,9 @@ impl Peers {
         let begun = TcpStream::connect(address);
         let until = now + DIAL_WITHIN;
         self.due = self.due.min(until);
-        if let Err(error) = begun.and_then(|socket| self.adopt(socket, Stage::Dialling { peer, until }, registry)) {
+        if let Err(error) =
+            begun.and_then(|socket| self.adopt(Pipe::new(socket), Stage::Dialling { peer, until }, registry))
+        {
             self.dial_failed(now, peer, &error.to_string());
         }
     }
@@ -479,12 +470,12 @@ impl Peers {
 
     /// Takes one arrival. The error says why to close the connection: the sender is not the expected peer.
     fn take(&mut self, now: Time, number: u64, arrival: Arrival, inputs: &mut VecDeque<Input>) -> Result<(), String> {
-        let said = match &arrival {
+        let sender = match &arrival {
             Arrival::Message(PeerMessage::Hello(hello)) => Some(hello.node),
             _ => None,
         };
         let stage = self.sockets.get(number).expect("it has just been read from").stage;
-        let from = match (stage, said) {
+        let from = match (stage, sender) {
             (Stage::Up { peer }, None) => peer,
             (Stage::Up { peer }, Some(node)) if node == peer => peer,
             (Stage::Up { peer }, Some(node)) => return Err(format!("{node} answers at the address of {peer}")),
@@ -498,7 +489,7 @@ impl Peers {
             (_, Some(node)) => return Err(format!("it claims to be {node}, which is the id of this member")),
             (_, None) => return Err("its first message is not a Hello".to_owned()),
         };
-        if said.is_some() {
+        if sender.is_some() {
             self.reachability.reached(now, from);
         }
         if let Some(dial) = self.dials.get_mut(&from) {

@@ -18,8 +18,8 @@ pub(crate) use prometheus_client::{
     encoding::prometheus_text::CONTENT_TYPE,
     metrics::{counter::Counter, family::Family, histogram::Histogram},
 };
-pub(crate) use status::MemberStatus;
 
+use crate::seam::Diagnostics;
 use iosdb_core::time::Span;
 use prometheus_client::{
     encoding::{EncodeMetric, MetricEncoder, prometheus_text},
@@ -76,7 +76,7 @@ impl Registry {
     }
 
     /// The page `/metrics`, in the format [`CONTENT_TYPE`].
-    pub(crate) fn render(&self, status: &MemberStatus) -> String {
+    pub(crate) fn render(&self, status: &Diagnostics) -> String {
         let mut page = String::with_capacity(16 << 10);
         for registry in [&status.metrics(), self] {
             prometheus_text::encode(&mut page, &registry.lock()).expect("writing to a string cannot fail");

@@ -1,10 +1,10 @@
 //! The metrics that derive from the status of a member. They are computed for each scrape.
 
 use super::{Registry, seconds};
-use crate::conditions;
+use crate::{conditions, seam::Diagnostics};
 use iosdb_core::{
     histogram::{Histogram, Latencies},
-    message::{Refusals, Report, Role, Storage},
+    message::{Report, Role, Storage},
 };
 use prometheus_client::{
     encoding::{EncodeMetric, MetricEncoder, NoLabelSet},
@@ -12,17 +12,8 @@ use prometheus_client::{
 };
 use std::fmt;
 
-/// The state of a member at one moment.
-#[derive(Clone, Debug)]
-pub(crate) struct MemberStatus {
-    pub(crate) report: Report,
-    pub(crate) latencies: Latencies,
-    /// The refusals since the start.
-    pub(crate) refusals: Refusals,
-}
-
 /// Name, value and help text. A name that ends with `_total` is that of a counter, any other that of a gauge.
-type Row = (&'static str, fn(&MemberStatus) -> u64, &'static str);
+type Row = (&'static str, fn(&Diagnostics) -> u64, &'static str);
 
 #[rustfmt::skip]
 const TABLE: &[Row] = &[
@@ -61,8 +52,9 @@ const TABLE: &[Row] = &[
     ("ios_sessions", |it| it.report.status.sessions, "Open sessions of clients, in the whole cluster"),
     ("ios_requests_queued", |it| it.report.queued.used,
         "Writes that wait for a log index. It stays above zero only under overload"),
-    ("ios_client_connections", |it| it.report.host.clients.used, "Connections to the client port"),
-    ("ios_http_connections", |it| it.report.host.http_clients.used, "Connections to the HTTP port"),
+    ("ios_client_connections", |it| it.report.host.clients.used, "Client connections at all addresses, out of `clients_max`"),
+    ("ios_client_buffer_bytes", |it| it.report.host.client_memory.used,
+        "Memory for incomplete requests and unsent responses, out of `clients_memory`"),
     ("ios_client_connections_refused_total", |it| it.refusals.connections,
         "Connections that were refused because of `clients_max` or the limit of open files"),
     ("ios_client_connections_out_of_memory_total", |it| it.refusals.out_of_memory,
@@ -78,16 +70,16 @@ const TABLE: &[Row] = &[
     ("ios_disk_size_bytes", |it| it.report.host.disk.limit, "Size of the file system that holds the data directory"),
 ];
 
-fn peers_connected(member: &MemberStatus) -> u64 {
+fn peers_connected(member: &Diagnostics) -> u64 {
     let status = &member.report.status;
     status.reachable.iter().filter(|peer| **peer != status.node).count() as u64
 }
 
-fn addresses_checksum(MemberStatus { report, .. }: &MemberStatus) -> u64 {
+fn addresses_checksum(Diagnostics { report, .. }: &Diagnostics) -> u64 {
     crc32fast::hash(format!("{:?}{:?}", report.host.peer_addresses, report.client_addresses).as_bytes()).into()
 }
 
-impl MemberStatus {
+impl Diagnostics {
     /// The rows of [`TABLE`], and the metrics that have labels or are no natural numbers.
     pub(super) fn metrics(&self) -> Registry {
         let (page, report) = (Registry::default(), &self.report);

@@ -34,7 +34,7 @@ pub fn tls(url: &str, etcd: &Etcd) -> Result<Tls, Failure> {
         }
     };
     let own = etcd.cert.as_deref().zip(etcd.key.as_deref());
-    let config = client_config(authority, own).map_err(|bad| Failure::new(Exit::Usage, bad.to_string()))?;
+    let config = client_config(authority, own, b"h2").map_err(|bad| Failure::new(Exit::Usage, bad.to_string()))?;
     Ok(Some(Arc::new(config)))
 }
 

@@ -199,9 +199,9 @@ fn refused(error: FrameError) -> io::Error {
 pub(crate) fn unreadable(error: FrameError) -> io::Error {
     let found = match error {
         FrameError::WrongKind { actual: Kind::Peer, .. } => "it is the `peer` port of a member",
-        FrameError::Magic(b'H') => "it speaks HTTP, as the ports `http` and `etcd` do",
+        FrameError::Magic(b'H') => "it speaks only HTTP, as a `metrics` address or a server of `etcd` does",
         // The record type of an alert.
-        FrameError::Magic(0x15) => "it speaks TLS, as the port `etcd` may",
+        FrameError::Magic(0x15) => "it speaks TLS, as an `etcd` address may",
         FrameError::Magic(_) => "it speaks another protocol",
         _ => return refused(error),
     };

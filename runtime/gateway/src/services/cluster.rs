@@ -103,10 +103,17 @@ fn listed(call: &Call, roster: &Roster) -> Vec<etcdserverpb::Member> {
         id: member_id(*id),
         name: id.to_string(),
         peer_ur_ls: addresses.peer.iter().map(|peer| format!("http://{peer}")).collect(),
-        client_ur_ls: addresses.etcd.iter().map(|etcd| format!("{}://{etcd}", call.scheme())).collect(),
+        client_ur_ls: client_url(call, addresses).into_iter().collect(),
         is_learner: !roster.voters.contains_key(id),
     };
     roster.voters.iter().chain(newcomers(roster)).map(member).collect()
+}
+
+/// Where clients of etcd reach a member. The `client` address has no TLS, so a cluster with TLS never names it.
+fn client_url(call: &Call, addresses: &Addresses) -> Option<String> {
+    let scheme = call.scheme();
+    let address = addresses.etcd.as_ref().or(addresses.client.as_ref().filter(|_| scheme == "http"))?;
+    Some(format!("{scheme}://{address}"))
 }
 
 /// The `host:port` of the only URL. A member has one address for its peers.

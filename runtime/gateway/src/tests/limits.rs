@@ -21,29 +21,33 @@ fn put(world: &mut World, key: &str, length: usize) {
     world.run();
 }
 
-fn world(held: usize) -> World {
-    let mut world = World::new();
-    world.limit(Limits { held, ..Limits::default() });
-    world
+/// The bytes of the first connection, after a check that the shares of all connections make the sum.
+fn memory(world: &World) -> usize {
+    let shares = world.gateway.memory_by_connection();
+    assert_eq!(shares.values().sum::<usize>(), world.gateway.memory());
+    shares[&CONNECTION]
 }
 
 #[test]
 fn events_that_a_client_does_not_read_count_as_memory() {
-    let mut world = world(8 * MIB);
+    let mut world = World::new();
     let mut stream = world.open("/etcdserverpb.Watch/Watch", &[]);
     for _ in 0..8 {
         let create = WatchCreateRequest { key: bytes("a"), ..Default::default() };
         stream.send(&WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
     }
     world.run();
-    assert_eq!((world.watches.len(), world.gateway.take_closed().len()), (8, 0));
+    assert!(world.watches.len() == 8 && memory(&world) < MIB);
     (0..2).for_each(|_| put(&mut world, "a", MIB));
-    assert!(!world.gateway.take_closed().is_empty() && world.watches.is_empty());
+    assert!(memory(&world) > 8 * MIB);
+    world.gateway.disconnect(CONNECTION);
+    world.run();
+    assert!(world.gateway.memory() == 0 && world.watches.is_empty());
 }
 
 #[test]
 fn a_body_that_is_still_arriving_counts_as_memory() {
-    let mut world = world(MIB);
+    let mut world = World::new();
     world.gateway.connect(ConnectionId(9));
     let head = format!("POST /v3/kv/put HTTP/1.1\r\nHost: h\r\nContent-Length: {}\r\n\r\n", 2 * MIB);
     world.gateway.receive(ConnectionId(9), head.as_bytes());
@@ -51,18 +55,16 @@ fn a_body_that_is_still_arriving_counts_as_memory() {
         world.gateway.receive(ConnectionId(9), &[b' '; MIB / 16]);
         world.run();
     }
-    assert_eq!(world.gateway.take_closed(), []);
-    world.gateway.receive(ConnectionId(9), b" ");
-    world.run();
-    assert_eq!(world.gateway.take_closed()[0].0, ConnectionId(9));
+    assert_eq!((world.gateway.memory(), memory(&world)), (MIB, 0));
 }
 
 #[test]
 fn replies_count_as_memory_until_the_socket_takes_them() {
-    let mut world = world(8 * MIB);
+    let mut world = World::new();
     put(&mut world, "a", MIB / 2);
     // This client allows any amount of data, and then reads nothing.
     world.client = Client::with_windows("http://h:2379", 1 << 30, 1 << 30);
+    world.limit(Limits::default());
     let calls = (0..40).map(|_| {
         let mut call = world.open("/etcdserverpb.KV/Range", &[]);
         call.send(&RangeRequest { key: bytes("a"), ..Default::default() });
@@ -75,7 +77,7 @@ fn replies_count_as_memory_until_the_socket_takes_them() {
         world.gateway.turn(world.now, world.member());
         world.serve_requests();
     }
-    assert!(!world.gateway.take_closed().is_empty());
+    assert!(memory(&world) > 8 * MIB);
     // Dropped earlier, they would be cancelled.
     drop(calls);
 }
@@ -102,7 +104,8 @@ fn a_client_that_pings_and_never_reads_is_not_read_either() {
 
 #[test]
 fn a_reply_that_is_too_long_ends_its_call_and_not_the_connection() {
-    let mut world = world(8 * MIB);
+    let mut world = World::new();
+    world.limit(Limits { reply: 2 * MIB, ..Limits::default() });
     (0..10).for_each(|number| put(&mut world, &number.to_string(), MIB));
     let range = |end: &str| RangeRequest { key: bytes("0"), range_end: bytes(end), ..Default::default() };
     let too_long = "the reply has more than 2 MiB; read fewer keys at once, by a limit";

@@ -67,7 +67,7 @@ fn members_are_named_by_addresses_that_clients_can_reach() {
     let listed: MemberListResponse = World::new().call("/etcdserverpb.Cluster/MemberList", &list).unwrap();
     let facts: Vec<_> = listed.members.iter().map(|member| (&member.name[..], &member.client_ur_ls)).collect();
     assert_eq!(facts[0], ("n0", &vec!["http://h0:2379".to_owned()]));
-    assert_eq!(facts[2], ("n2", &vec![]));
+    assert_eq!(facts[2], ("n2", &vec!["http://h2:2".to_owned()]), "it has only a client address");
     assert_eq!(ids(&listed.members), "1234?");
 }
 

@@ -272,9 +272,9 @@ fn a_long_revision_is_divided_only_if_the_client_asks_for_that() {
 
 #[test]
 fn previous_entries_all_come_or_the_watch_ends_with_the_reason() {
-    for (held, is_served) in [(64 << 20, true), (16 << 20, false)] {
+    for (reply, is_served) in [(16 << 20, true), (4 << 20, false)] {
         let mut world = World::new();
-        world.limit(crate::Limits { held, ..Default::default() });
+        world.limit(crate::Limits { reply, ..Default::default() });
         (0..12).for_each(|key| _ = world.put(&format!("{key}"), &"v".repeat(1 << 19)));
         let mut stream = open(&mut world);
         create(&mut stream, WatchCreateRequest { range_end: bytes("\0"), prev_kv: true, ..watch("0", 0) });

@@ -16,6 +16,8 @@ const SUBJECT_ALT_NAME: &[u8] = &[0x55, 0x1d, 17];
 const BASIC_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 19];
 const NAME_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 30];
 const EXTENDED_KEY_USAGE: &[u8] = &[0x55, 0x1d, 37];
+/// The encoded object identifier of the common name in a subject.
+const COMMON_NAME: &[u8] = &[0x55, 4, 3];
 /// Encoded object identifiers of extended key usages.
 pub(super) const SERVER_AUTH: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 1];
 pub(super) const CLIENT_AUTH: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 2];
@@ -144,6 +146,18 @@ impl Certificate {
     /// Whether its extended key usage includes `usage`.
     pub fn allows(&self, usage: &[u8]) -> bool {
         self.usages.as_ref().is_none_or(|usages| usages.iter().any(|allowed| allowed == usage || allowed == ANY_USAGE))
+    }
+
+    /// The common name of its subject. Of several, the last one counts, as in etcd.
+    pub fn common_name(&self) -> Option<String> {
+        let mut name = None;
+        for set in elements(&self.subject)? {
+            for attribute in elements(set.content)? {
+                let [id, value] = elements(attribute.content)?[..] else { return None };
+                name = if id.content == COMMON_NAME { Some(value.content) } else { name };
+            }
+        }
+        String::from_utf8(name?.to_vec()).ok()
     }
 
     pub fn is_self_issued(&self) -> bool {

@@ -1,21 +1,24 @@
-//! TLS between the sockets of this port and the gateway.
+//! TLS for a [`Pipe`](crate::Pipe), as server and as client.
 //!
-//! A [`Session`] is a state machine over bytes, as everything here. [`reload`] keeps the files current, and [`verify`]
-//! judges the certificates of the other side.
+//! A [`Session`] is a state machine over bytes. [`Certificates`] keeps the files of a server current, and [`verify`]
+//! checks the certificates of the other side.
 
 mod certificate;
 mod provider;
 mod reload;
+mod session;
 #[cfg(test)]
 mod tests;
 mod verify;
 
 pub use reload::{Certificates, TlsStatus};
+pub use session::Session;
 
+use crate::NATIVE_ALPN;
 use certificate::Certificate;
 use provider::{provider, signing_key};
 use rustls::{
-    ClientConfig, RootCertStore, ServerConfig, ServerConnection,
+    ClientConfig, RootCertStore, ServerConfig,
     client::{WebPkiServerVerifier, danger::ServerCertVerifier},
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
     server::WebPkiClientVerifier,
@@ -24,7 +27,7 @@ use rustls::{
 use std::{
     fmt,
     fs::File,
-    io::{BufRead, Read, Write},
+    io::Read,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -101,14 +104,14 @@ impl TlsFiles {
             None => config.with_no_client_auth(),
         };
         let mut config = config.with_cert_resolver(identity);
-        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec(), NATIVE_ALPN.to_vec()];
         Ok(Loaded { config: Arc::new(config), chain, authorities })
     }
 }
 
-/// The configuration for clients of such a port, with the files that `etcdctl` names too: the certificate of the
-/// authority that they trust, and their own certificate with its private key.
-pub fn client_config(authority: &Path, own: Option<(&Path, &Path)>) -> Result<ClientConfig, BadFile> {
+/// The configuration of a client that speaks the protocol `alpn`. The files are those that `etcdctl` takes too: the
+/// certificate of the trusted authority, and the client's own certificate with its private key.
+pub fn client_config(authority: &Path, own: Option<(&Path, &Path)>, alpn: &[u8]) -> Result<ClientConfig, BadFile> {
     let config = ClientConfig::builder_with_provider(provider());
     let config = config.with_safe_default_protocol_versions().expect("`ring` supports them");
     let trusted = certificates(authority, &read(authority)?)?;
@@ -122,7 +125,7 @@ pub fn client_config(authority: &Path, own: Option<(&Path, &Path)>) -> Result<Cl
         }
         None => config.with_no_client_auth(),
     };
-    config.alpn_protocols = vec![b"h2".to_vec()];
+    config.alpn_protocols = vec![alpn.to_vec()];
     Ok(config)
 }
 
@@ -181,71 +184,4 @@ fn certificates(path: &Path, text: &[u8]) -> Result<Vec<Certificate>, BadFile> {
         all.push(Certificate::parse(&der).ok_or_else(|| damaged(format!("number {} is no X.509", all.len() + 1)))?);
     }
     if all.is_empty() { Err(bad(path, "has no certificate in the format PEM".to_owned())) } else { Ok(all) }
-}
-
-/// One connection that is encrypted.
-pub struct Session {
-    connection: ServerConnection,
-    /// The client has sent something, so it is no probe that only opens the port.
-    has_begun: bool,
-    /// Why the handshake has failed.
-    failure: Option<String>,
-}
-
-impl Session {
-    fn new(mut connection: ServerConnection) -> Self {
-        // The gateway bounds its output.
-        connection.set_buffer_limit(None);
-        Self { connection, has_begun: false, failure: None }
-    }
-
-    /// Why the handshake has failed, once the session is over. Returns that only once.
-    pub fn take_handshake_failure(&mut self) -> Option<String> {
-        let has_failed = std::mem::take(&mut self.has_begun) && self.connection.is_handshaking();
-        let why = "the client has not completed it. Check that it trusts this member's certificate";
-        has_failed.then(|| self.failure.take().unwrap_or_else(|| why.to_owned()))
-    }
-
-    /// Decrypts received bytes, and gives them to `take`. After an error, the last output tells it to the client.
-    pub fn receive(&mut self, mut bytes: &[u8], mut take: impl FnMut(&[u8])) -> Result<(), String> {
-        self.has_begun = true;
-        while !bytes.is_empty() {
-            // It reads nothing after the client has closed the session.
-            if self.connection.read_tls(&mut bytes).map_err(|error| error.to_string())? == 0 {
-                return Ok(());
-            }
-            self.connection
-                .process_new_packets()
-                .map_err(|error| self.failure.insert(verify::explain(&error)).clone())?;
-            let mut reader = self.connection.reader();
-            while let Ok(plain) = reader.fill_buf() {
-                let length = plain.len();
-                if length == 0 {
-                    break;
-                }
-                take(plain);
-                reader.consume(length);
-            }
-        }
-        Ok(())
-    }
-
-    /// Encrypts bytes for [`Session::take_output`].
-    pub fn send(&mut self, plain: &[u8]) {
-        self.connection.writer().write_all(plain).expect("its buffer has no limit");
-    }
-
-    /// Tells the client that nothing follows.
-    pub fn close(&mut self) {
-        self.connection.send_close_notify();
-    }
-
-    /// Encrypted bytes for the socket.
-    pub fn take_output(&mut self) -> Vec<u8> {
-        let mut output = Vec::new();
-        while self.connection.wants_write() {
-            self.connection.write_tls(&mut output).expect("a vector takes everything");
-        }
-        output
-    }
 }

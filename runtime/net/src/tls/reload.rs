@@ -21,6 +21,7 @@ use rustls::{
 };
 use std::{
     collections::BTreeMap,
+    io,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
         mpsc::{RecvTimeoutError, Sender, channel},
@@ -50,6 +51,7 @@ pub struct TlsStatus {
 }
 
 /// What the thread shares with the event loop.
+#[derive(Debug)]
 struct Shared {
     config: Arc<ServerConfig>,
     status: TlsStatus,
@@ -59,11 +61,12 @@ fn lock(shared: &Mutex<Shared>) -> MutexGuard<'_, Shared> {
     shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The configuration for new sessions.
+/// The certificates of a server, which a thread reloads when their files change.
+#[derive(Clone, Debug)]
 pub struct Certificates {
     needs_client_certificates: bool,
     shared: Arc<Mutex<Shared>>,
-    /// Dropping it ends the thread.
+    /// Dropping the last clone ends the thread.
     _watched: Sender<()>,
 }
 
@@ -96,9 +99,9 @@ impl Certificates {
     }
 
     /// The server's side of a new connection.
-    pub fn session(&self) -> Result<Session, rustls::Error> {
+    pub fn session(&self) -> io::Result<Session> {
         let config = lock(&self.shared).config.clone();
-        Ok(Session::new(ServerConnection::new(config)?))
+        Ok(Session::new(ServerConnection::new(config).map_err(io::Error::other)?.into()))
     }
 }
 

@@ -1,12 +1,14 @@
 //! Sessions, errors, and the renewal of certificates.
 
 use super::{reload::Reloader, *};
-use iosdb_core::time::Time;
+use crate::{Listener, Pipe};
+use iosdb_core::{time::Time, wire::Encoded};
+use mio::{Events, Poll, Token};
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, date_time_ymd,
 };
 use rustls::{ClientConfig, ClientConnection, pki_types::ServerName};
-use std::fs;
+use std::{fs, io::Write, time::Duration};
 
 /// An authority, and files with a certificate by it that serves for both sides.
 struct Bench {
@@ -75,6 +77,40 @@ impl Bench {
         }
         Ok((client, arrived))
     }
+}
+
+#[test]
+fn pipes_speak_tls_as_client_and_as_server() {
+    let bench = Bench::new();
+    bench.renew(|params| params.distinguished_name.push(DnType::CommonName, "billing"));
+    let listener = Listener::bind("127.0.0.1:0", "clients").unwrap().listen(None).unwrap();
+    let mut listener = listener.with_tls(Some(Certificates::watch(bench.files.clone(), None).unwrap()));
+    let TlsFiles { certificate, key, client_ca } = &bench.files;
+    let config = client_config(client_ca.as_ref().unwrap(), Some((certificate, key)), NATIVE_ALPN).unwrap();
+    let socket = std::net::TcpStream::connect(listener.address().unwrap()).unwrap();
+    socket.set_nonblocking(true).unwrap();
+    let session = Session::client(Arc::new(config), "localhost").unwrap();
+    let client = Pipe::new(mio::net::TcpStream::from_std(socket)).with_tls(session);
+    let mut pipes = [client, listener.accept(Time(1)).remove(0).0];
+    let (mut poll, mut events, text) = (Poll::new().unwrap(), Events::with_capacity(8), vec![7; 100_000]);
+    for (index, pipe) in pipes.iter_mut().enumerate() {
+        pipe.register(poll.registry(), Token(index)).unwrap();
+        pipe.push(Encoded::Piece(&text));
+        assert_eq!(pipe.queued(), text.len(), "text that waits for the handshake counts");
+    }
+    let mut received = [Vec::new(), Vec::new()];
+    while received.iter().any(|received| *received != text) {
+        poll.poll(&mut events, Some(Duration::from_secs(60))).unwrap();
+        assert!(!events.is_empty(), "nothing moves");
+        events.iter().for_each(|event| pipes[event.token().0].ready(event));
+        for (pipe, received) in pipes.iter_mut().zip(&mut received) {
+            let take = |bytes: &[u8]| received.write_all(bytes).map_err(crate::Broken::Error);
+            pipe.read_share(None, &mut { usize::MAX }, &mut [0; 4096], take).unwrap();
+            pipe.flush(None).unwrap();
+        }
+    }
+    let server = pipes[1].tls().unwrap();
+    assert_eq!((server.alpn(), server.identity().as_deref()), (Some(NATIVE_ALPN), Some("billing")));
 }
 
 #[test]

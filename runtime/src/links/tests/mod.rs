@@ -1,27 +1,20 @@
 //! Tests of links over loopback with simulated time: connecting, closing, and bounds.
 
-mod limits;
 mod unreachable;
 
-use super::{
-    Source,
-    clients::{ClientLimits, Clients},
-    peers::Peers,
-};
+use super::peers::{Peers, UNIDENTIFIED_MAX};
+use crate::source::Source;
 use bytes::Bytes;
 use iosdb_core::{
-    ids::{ConnectionId, DiskNonce, Incarnation, NodeId, NodeSet, View},
+    ids::{DiskNonce, Incarnation, NodeId, NodeSet, View},
     interface::Input,
-    message::{Body, ClientRequest, ClientResponse, Hello, PeerMessage},
+    message::{Body, ClientRequest, Hello, PeerMessage},
     options::Options,
     time::{Span, Time},
-    wire::{Encoder, FrameReader, Framed, Piece, SmallPayloads, checksum},
+    wire::{Encoder, Framed, Piece},
 };
-use iosdb_net::{
-    pipe::{Broken, Pipe},
-    read_buffer::ReadBuffer,
-};
-use mio::{Events, Interest, Poll, Waker, net::TcpListener};
+use iosdb_net::{Broken, Listener, read_buffer::ReadBuffer};
+use mio::{Events, Poll, Waker};
 use std::{
     collections::{BTreeMap, VecDeque},
     io::{self, Read, Write},
@@ -31,28 +24,15 @@ use std::{
 };
 
 /// Polls before a test fails. Each waits at most ten milliseconds.
-const PATIENCE: usize = 500;
-
-#[test]
-fn tokens_and_sources_are_inverse() {
-    let listeners = [Source::PeerListener, Source::ClientListener, Source::WebListener];
-    for source in [Source::Waker, Source::Timer].into_iter().chain(listeners) {
-        assert_eq!(Source::of(source.token()), source);
-    }
-    for number in [0, 1, 2, 1 << 40] {
-        assert_eq!(Source::of(Source::Peer(number).token()), Source::Peer(number));
-        assert_eq!(Source::of(Source::Client(number).token()), Source::Client(number));
-        assert_eq!(Source::of(Source::Web(number).token()), Source::Web(number));
-    }
-}
+const POLLS_MAX: usize = 500;
 
 fn frame<M: Framed>(message: &M) -> Vec<u8> {
     Encoder::default().encode(message).unwrap().concat()
 }
 
-fn listener() -> (TcpListener, SocketAddr) {
-    let listener = TcpListener::bind("127.0.0.1:0".parse().unwrap()).unwrap();
-    let address = listener.local_addr().unwrap();
+fn listener() -> (Listener, SocketAddr) {
+    let listener = Listener::bind("127.0.0.1:0", "peers").unwrap().listen(None).unwrap();
+    let address = listener.address().unwrap();
     (listener, address)
 }
 
@@ -68,161 +48,18 @@ fn is_closed(socket: &mut TcpStream) -> bool {
     }
 }
 
-struct ClientSide {
-    poll: Poll,
-    clients: Clients,
-    address: SocketAddr,
-    inputs: VecDeque<Input>,
-    now: Time,
-}
-
-fn client_side(connections: usize) -> ClientSide {
-    limited(ClientLimits { connections, memory: 1 << 30, idle: Span::ZERO })
-}
-
-fn limited(limits: ClientLimits) -> ClientSide {
-    let (listener, address) = listener();
-    let poll = Poll::new().unwrap();
-    let mut clients = Clients::new(listener, limits, &Default::default());
-    poll.registry().register(clients.listener(), Source::ClientListener.token(), Interest::READABLE).unwrap();
-    ClientSide { poll, clients, address, inputs: VecDeque::new(), now: Time(1) }
-}
-
-impl ClientSide {
-    fn connect(&self) -> TcpStream {
-        TcpStream::connect(self.address).unwrap()
-    }
-
-    fn turn(&mut self) {
-        let mut events = Events::with_capacity(64);
-        self.poll.poll(&mut events, Some(Duration::from_millis(10))).unwrap();
-        for event in &events {
-            match Source::of(event.token()) {
-                Source::ClientListener => self.clients.listener_ready(),
-                Source::Client(number) => self.clients.ready(number, event),
-                other => panic!("{other:?}"),
-            }
-        }
-        self.clients.turn(self.now, self.poll.registry(), &mut ReadBuffer::default(), &mut self.inputs);
-        self.clients.flush(&mut self.inputs);
-    }
-
-    fn turn_until(&mut self, mut done: impl FnMut(&mut Self) -> bool) {
-        for _ in 0..PATIENCE {
-            if done(self) {
-                return;
-            }
-            self.turn();
-        }
-        panic!("it did not happen; inputs: {:?}", self.inputs);
-    }
-
-    /// Sends a request and returns the connection's id.
-    fn identify(&mut self, socket: &mut TcpStream) -> ConnectionId {
-        socket.write_all(&frame(&ClientRequest::new(1, Body::Hello))).unwrap();
-        self.turn_until(|side| !side.inputs.is_empty());
-        match self.inputs.pop_front() {
-            Some(Input::Client { connection, request: ClientRequest { tag: 1, body: Body::Hello, .. } }) => connection,
-            other => panic!("{other:?}"),
-        }
-    }
-
-    fn reply(&mut self, to: ConnectionId, bytes: usize) {
-        let response =
-            ClientResponse::Read { tag: 1, revision: Default::default(), payload: Bytes::from(vec![7; bytes]) };
-        let mut encoder = Encoder::default();
-        self.clients.send(to, encoder.encode_for_one(&response).unwrap(), &mut self.inputs);
-    }
-}
-
-#[test]
-fn invalid_requests_close_only_their_own_connection() {
-    let mut side = client_side(100);
-    let mut good = side.connect();
-    let connection = side.identify(&mut good);
-    let mut huge = frame(&ClientRequest::new(1, Body::Hello));
-    huge[8..12].copy_from_slice(&(100u32 << 20).to_le_bytes());
-    let head_checksum = checksum(&[&huge[..16]]).to_le_bytes();
-    huge[16..20].copy_from_slice(&head_checksum);
-    let peer = frame(&PeerMessage::PreVote { view: View::ZERO });
-    let noise: Vec<u8> = (0..4096u32).map(|i| (i.wrapping_mul(2_654_435_761) >> 13) as u8).collect();
-    for bad in [&huge[..], &peer, &noise, b"GET / HTTP/1.1\r\n\r\n", b" {}\n", b"\x00"] {
-        let mut socket = side.connect();
-        socket.write_all(bad).unwrap();
-        side.turn_until(|_| is_closed(&mut socket));
-    }
-    assert!(side.inputs.is_empty(), "the core hears nothing of it: {:?}", side.inputs);
-    side.reply(connection, 10);
-    side.turn();
-    let mut reader = FrameReader::<ClientResponse>::default();
-    let mut bytes = [0; 256];
-    let read = good.read(&mut bytes).unwrap();
-    assert!(matches!(
-        reader.read(&mut &bytes[..read], &mut SmallPayloads::default()),
-        Ok(Some(ClientResponse::Read { tag: 1, .. }))
-    ));
-}
-
-#[test]
-fn only_connections_without_a_request_are_closed_early() {
-    let mut side = client_side(100);
-    let mut asked = side.connect();
-    side.identify(&mut asked);
-    let mut silent = side.connect();
-    let mut slow = side.connect();
-    slow.write_all(&frame(&ClientRequest::new(1, Body::Hello))[..12]).unwrap();
-    (0..5).for_each(|_| side.turn());
-    assert!(!is_closed(&mut silent) && !is_closed(&mut slow));
-    side.now = side.clients.deadline().expect("unidentified connections have a deadline");
-    assert!(side.now > Time(1));
-    side.turn_until(|_| is_closed(&mut silent) && is_closed(&mut slow));
-    assert!(!is_closed(&mut asked));
-    assert_eq!((side.clients.deadline(), side.inputs.len()), (None, 0));
-}
-
-#[test]
-fn a_client_that_does_not_read_gets_backpressure_and_is_then_closed() {
-    let flow = |connection, open| Input::Flow { connection, open };
-    let mut side = client_side(100);
-    let mut socket = side.connect();
-    let connection = side.identify(&mut socket);
-    // More than the system's buffers hold, and above the backpressure limit.
-    let large = 7 << 20;
-    side.reply(connection, large);
-    side.turn();
-    socket.write_all(&frame(&ClientRequest::new(2, Body::Hello))).unwrap();
-    (0..5).for_each(|_| side.turn());
-    assert_eq!(side.inputs, [flow(connection, false)], "its requests wait");
-    side.inputs.clear();
-    let mut read = 0;
-    socket.set_nonblocking(true).unwrap();
-    let mut buffer = vec![0; 1 << 20];
-    side.turn_until(|side| {
-        read += socket.read(&mut buffer).unwrap_or(0);
-        side.inputs.len() == 2
-    });
-    let hello = Input::Client { connection, request: ClientRequest::new(2, Body::Hello) };
-    assert_eq!(side.inputs, [flow(connection, true), hello]);
-    side.inputs.clear();
-
-    let before = side.clients.memory().used;
-    (0..40).for_each(|_| side.reply(connection, 1 << 20));
-    assert_eq!(side.inputs, [Input::Gone { connection }], "the core is told once");
-    assert!(side.clients.memory().used < before + (9 << 20), "and its memory is free");
-}
-
 #[test]
 #[cfg(target_os = "linux")]
 fn the_system_closes_connections_that_acknowledge_nothing() {
-    let (listener, address) = listener();
+    let (mut listener, address) = listener();
     let _deaf = TcpStream::connect(address).unwrap();
     let mut poll = Poll::new().unwrap();
-    let mut pipe = Pipe::new(listener.accept().unwrap().0);
-    poll.registry().register(pipe.socket(), Source::Client(0).token(), Interest::WRITABLE).unwrap();
+    let mut pipe = listener.accept(Time(1)).remove(0).0;
+    pipe.register(poll.registry(), Source::Peer(0).token()).unwrap();
     pipe.give_up_after(Duration::from_secs(1)).unwrap();
     pipe.push_chunks(&[Bytes::from(vec![0; 15 << 20])]);
     let mut events = Events::with_capacity(1);
-    let end = (0..PATIENCE).find_map(|_| {
+    let end = (0..POLLS_MAX).find_map(|_| {
         poll.poll(&mut events, Some(Duration::from_millis(10))).unwrap();
         events.iter().for_each(|event| pipe.ready(event));
         pipe.flush(None).err()
@@ -238,17 +75,17 @@ struct PeerSide {
 }
 
 impl PeerSide {
-    fn new(id: u8, addresses: &BTreeMap<NodeId, SocketAddr>, listener: TcpListener) -> Self {
+    fn new(id: u8, addresses: &BTreeMap<NodeId, SocketAddr>, listener: Listener) -> Self {
         let addresses = addresses.iter().map(|(peer, address)| (*peer, address.to_string()));
         Self::named(id, &addresses.collect(), listener)
     }
 
-    fn named(id: u8, addresses: &BTreeMap<NodeId, String>, listener: TcpListener) -> Self {
+    fn named(id: u8, addresses: &BTreeMap<NodeId, String>, listener: Listener) -> Self {
         let poll = Poll::new().unwrap();
         let waker = Arc::new(Waker::new(poll.registry(), Source::Waker.token()).unwrap());
         let mut peers =
             Peers::new(NodeId(id), addresses, &Options::default(), listener, &waker, &Default::default(), Time(1));
-        poll.registry().register(peers.listener(), Source::PeerListener.token(), Interest::READABLE).unwrap();
+        peers.listener().register(poll.registry(), Source::PeerListener.token()).unwrap();
         Self { id: NodeId(id), poll, peers, inputs: VecDeque::new() }
     }
 
@@ -314,7 +151,7 @@ fn pair() -> (PeerSide, PeerSide) {
 }
 
 fn run(sides: &mut [&mut PeerSide], now: &mut Time, mut done: impl FnMut(&[&mut PeerSide]) -> bool) {
-    for _ in 0..PATIENCE {
+    for _ in 0..POLLS_MAX {
         if done(sides) {
             return;
         }
@@ -405,7 +242,7 @@ fn a_connection_attempt_without_answer_times_out_and_is_repeated() {
     let (mut low, mut high) = pair();
     // One connection fills the listener's backlog, so further attempts get no answer.
     rustix::net::listen(low.peers.listener(), 0).unwrap();
-    let _waiting = TcpStream::connect(low.peers.listener().local_addr().unwrap()).unwrap();
+    let _waiting = TcpStream::connect(low.peers.listener().address().unwrap()).unwrap();
     let begun = Time(1);
     (0..3).for_each(|_| high.turn(begun));
     let mut now = high.peers.deadline().unwrap();
@@ -421,7 +258,7 @@ fn a_broken_link_is_connected_again() {
     let mut now = Time(1);
     run(&mut [&mut low, &mut high], &mut now, |sides| sides[0].links(1, true) == 1);
     // A second connection with the peer's id replaces the first. The peer notices and connects again.
-    let address = low.peers.listener().local_addr().unwrap();
+    let address = low.peers.listener().address().unwrap();
     let mut again = TcpStream::connect(address).unwrap();
     again.write_all(&frame(&hello(NodeId(1)))).unwrap();
     run(&mut [&mut low, &mut high], &mut now, |sides| sides[0].links(1, true) == 3 && sides[1].links(0, true) == 2);
@@ -439,11 +276,11 @@ fn invalid_connections_to_the_peer_port_are_closed() {
     let (own, beyond) = (frame(&hello(NodeId(0))), frame(&hello(NodeId(200))));
     let request = frame(&ClientRequest::new(1, Body::Hello));
     for bad in [&noise[..], &no_hello, &own, &beyond, &request] {
-        let mut socket = TcpStream::connect(low.peers.listener().local_addr().unwrap()).unwrap();
+        let mut socket = TcpStream::connect(low.peers.listener().address().unwrap()).unwrap();
         socket.write_all(bad).unwrap();
         run(&mut [&mut low, &mut high], &mut now, |_| is_closed(&mut socket));
     }
-    let mut silent = TcpStream::connect(low.peers.listener().local_addr().unwrap()).unwrap();
+    let mut silent = TcpStream::connect(low.peers.listener().address().unwrap()).unwrap();
     (0..5).for_each(|_| low.turn(now));
     now = low.peers.deadline().expect("it has little time");
     run(&mut [&mut low, &mut high], &mut now, |_| is_closed(&mut silent));
@@ -456,7 +293,7 @@ fn only_a_few_peers_that_are_no_members_get_a_link() {
     let (mut low, _) = pair();
     let (mut now, mut sockets) = (Time(1), Vec::new());
     for id in 10..19 {
-        let mut socket = TcpStream::connect(low.peers.listener().local_addr().unwrap()).unwrap();
+        let mut socket = TcpStream::connect(low.peers.listener().address().unwrap()).unwrap();
         socket.write_all(&frame(&hello(NodeId(id)))).unwrap();
         let is_last = id == 18;
         run(
@@ -472,7 +309,7 @@ fn only_a_few_peers_that_are_no_members_get_a_link() {
 #[test]
 fn a_stranger_gets_no_echo() {
     let (mut low, _) = pair();
-    let mut socket = TcpStream::connect(low.peers.listener().local_addr().unwrap()).unwrap();
+    let mut socket = TcpStream::connect(low.peers.listener().address().unwrap()).unwrap();
     let piece = Piece::<()> { frame: None, range: 0..0, is_last: false, wants_echo: true, has_backlog: false };
     socket.write_all(&piece.head()).unwrap();
     socket.set_nonblocking(true).unwrap();
@@ -491,4 +328,20 @@ fn a_full_queue_drops_messages_and_keeps_the_link() {
     (0..100).for_each(|_| low.peers.send(now, NodeSet::only(NodeId(1)), &megabyte, false));
     assert_eq!(low.peers.dropped(), 36 + 84, "16 of 100 control frames fit");
     assert_eq!(low.links(1, false), 0);
+}
+
+#[test]
+fn unidentified_connections_cannot_keep_a_member_out() {
+    let (mut low, mut high) = pair();
+    let address = low.peers.listener().address().unwrap();
+    let mut now = Time(1);
+    let mut unidentified: Vec<TcpStream> =
+        (0..UNIDENTIFIED_MAX + 5).map(|_| TcpStream::connect(address).unwrap()).collect();
+    (0..10).for_each(|_| low.turn(now));
+    let closed = unidentified.iter_mut().map(is_closed).collect::<Vec<_>>();
+    assert!(
+        closed[..5].iter().all(|closed| *closed) && closed[5..].iter().all(|closed| !closed),
+        "the oldest ones are closed"
+    );
+    run(&mut [&mut low, &mut high], &mut now, |sides| sides[0].links(1, true) == 1 && sides[1].links(0, true) == 1);
 }

@@ -47,7 +47,7 @@ fn pass(side: &mut PeerSide, now: &mut Time, length: Span) {
 #[test]
 fn an_unreachable_member_is_logged_with_address_and_reason() {
     let (mut low, mut high) = pair();
-    let addresses = [&mut low, &mut high].map(|side| side.peers.listener().local_addr().unwrap());
+    let addresses = [&mut low, &mut high].map(|side| side.peers.listener().address().unwrap());
     drop(low);
     let log = Log::default();
     let _logged = tracing::subscriber::set_default(log.clone());
@@ -55,11 +55,11 @@ fn an_unreachable_member_is_logged_with_address_and_reason() {
     pass(&mut high, &mut now, Span::secs(9));
     assert_eq!(log.take(), "", "nothing is logged for as long as a restart may take");
     pass(&mut high, &mut now, Span::secs(6));
-    let said = log.take();
-    assert!(said.contains("a member cannot be reached") && said.lines().count() == 1, "{said}");
-    assert!(said.contains(&addresses[0].to_string()) && said.contains("Connection refused"), "{said}");
+    let lines = log.take();
+    assert!(lines.contains("a member cannot be reached") && lines.lines().count() == 1, "{lines}");
+    assert!(lines.contains(&addresses[0].to_string()) && lines.contains("Connection refused"), "{lines}");
 
-    let listener = TcpListener::bind(addresses[0]).unwrap();
+    let listener = Listener::bind(&addresses[0].to_string(), "peers").unwrap().listen(None).unwrap();
     let mut low = PeerSide::new(0, &(0..).map(NodeId).zip(addresses).collect(), listener);
     run(&mut [&mut low, &mut high], &mut now, |_| log.0.lock().unwrap().contains("a member is reached again"));
 }
@@ -70,12 +70,12 @@ fn a_member_that_does_not_connect_is_logged_and_so_is_a_wrong_address() {
     let log = Log::default();
     let _logged = tracing::subscriber::set_default(log.clone());
     pass(&mut low, &mut Time(1), Span::secs(11));
-    let said = log.take();
-    assert!(said.lines().count() == 2 && said.contains("peer=n1 ") && said.contains("peer=n2 "), "{said}");
-    assert!(said.contains("the address of this member in its configuration leads here"), "{said}");
+    let lines = log.take();
+    assert!(lines.lines().count() == 2 && lines.contains("peer=n1 ") && lines.contains("peer=n2 "), "{lines}");
+    assert!(lines.contains("the address of this member in its configuration leads here"), "{lines}");
 
     // n2 is configured with the address of n1 for n0, and n1 sends its own id.
-    let address = high.peers.listener().local_addr().unwrap();
+    let address = high.peers.listener().address().unwrap();
     drop(other);
     let (own, own_address) = listener();
     let mut lost = PeerSide::new(2, &[(NodeId(0), address), (NodeId(2), own_address)].into(), own);
@@ -84,6 +84,6 @@ fn a_member_that_does_not_connect_is_logged_and_so_is_a_wrong_address() {
         now = now + Span::millis(300);
         [&mut high, &mut lost].into_iter().for_each(|side| side.turn(now));
     }
-    let said = log.take();
-    assert!(said.contains("n1 answers at the address of n0"), "{said}");
+    let lines = log.take();
+    assert!(lines.contains("n1 answers at the address of n0"), "{lines}");
 }

@@ -1,39 +1,97 @@
-//! Tests of the limits on connections, memory and time under many clients.
+//! Native clients: invalid requests, backpressure, and the limits on connections, memory and time.
 
 use super::*;
-use crate::links::{clients::SURPLUS_MAX, peers::UNIDENTIFIED_MAX};
 use iosdb_core::{
     ids::{Sequence, SessionId},
-    message::{Admin, ReadMode, Refusal, RequestKey},
+    message::{Admin, PeerMessage, ReadMode, Refusal, RequestKey},
+    wire::checksum,
 };
 
-impl ClientSide {
-    fn turns(&mut self, count: usize) {
-        (0..count).for_each(|_| self.turn());
+#[test]
+fn invalid_requests_close_only_their_own_connection() {
+    let mut side = Side::new(100);
+    let mut good = side.connect();
+    let connection = side.identify(&mut good);
+    let mut huge = frame(&ClientRequest::new(1, Body::Hello));
+    huge[8..12].copy_from_slice(&(100u32 << 20).to_le_bytes());
+    let head_checksum = checksum(&[&huge[..16]]).to_le_bytes();
+    huge[16..20].copy_from_slice(&head_checksum);
+    let peer = frame(&PeerMessage::PreVote { view: View::ZERO });
+    let noise: Vec<u8> = (0..4096u32).map(|i| (i.wrapping_mul(2_654_435_761) >> 13) as u8).collect();
+    for bad in [&huge[..], &peer, &noise, b" {}\n", b"\x00"] {
+        let mut socket = side.connect();
+        socket.write_all(bad).unwrap();
+        side.turn_until(|_| is_closed(&mut socket));
     }
-}
-
-/// The responses received on a blocking socket.
-fn heard(socket: &mut TcpStream) -> Vec<ClientResponse> {
-    socket.set_read_timeout(Some(Duration::from_millis(1))).unwrap();
-    let (mut reader, mut said) = (FrameReader::default(), Vec::new());
-    let mut scratch = [0; 1024];
-    while let Ok(read @ 1..) = socket.read(&mut scratch) {
-        let mut bytes = &scratch[..read];
-        said.extend(std::iter::from_fn(|| reader.read(&mut bytes, &mut SmallPayloads::default()).unwrap()));
-    }
-    said
+    assert!(side.inputs.is_empty(), "the core hears nothing of it: {:?}", side.inputs);
+    side.reply(connection, 10);
+    side.turn();
+    let mut reader = FrameReader::<ClientResponse>::default();
+    let mut bytes = [0; 256];
+    let read = good.read(&mut bytes).unwrap();
+    assert!(matches!(
+        reader.read(&mut &bytes[..read], &mut SmallPayloads::default()),
+        Ok(Some(ClientResponse::Read { tag: 1, .. }))
+    ));
 }
 
 #[test]
-fn surplus_connections_are_refused_until_a_place_is_free() {
-    let mut side = client_side(2);
+fn only_connections_without_a_request_are_closed_early() {
+    let mut side = Side::new(100);
+    let mut asked = side.connect();
+    side.identify(&mut asked);
+    let mut silent = side.connect();
+    let mut slow = side.connect();
+    slow.write_all(&frame(&ClientRequest::new(1, Body::Hello))[..12]).unwrap();
+    (0..5).for_each(|_| side.turn());
+    assert!(!is_closed(&mut silent) && !is_closed(&mut slow));
+    side.now = side.clients.deadline().expect("unidentified connections have a deadline");
+    assert!(side.now > Time(1));
+    side.turn_until(|_| is_closed(&mut silent) && is_closed(&mut slow));
+    assert!(!is_closed(&mut asked));
+    assert_eq!((side.clients.deadline(), side.inputs.len()), (None, 0));
+}
+
+#[test]
+fn a_client_that_does_not_read_gets_backpressure_and_is_then_closed() {
+    let flow = |connection, open| Input::Flow { connection, open };
+    let mut side = Side::new(100);
+    let mut socket = side.connect();
+    let connection = side.identify(&mut socket);
+    // More than the system's buffers hold, and above the backpressure limit.
+    let large = 7 << 20;
+    side.reply(connection, large);
+    side.turn();
+    socket.write_all(&frame(&ClientRequest::new(2, Body::Hello))).unwrap();
+    (0..5).for_each(|_| side.turn());
+    assert_eq!(side.inputs, [flow(connection, false)], "its requests wait");
+    side.inputs.clear();
+    let mut read = 0;
+    socket.set_nonblocking(true).unwrap();
+    let mut buffer = vec![0; 1 << 20];
+    side.turn_until(|side| {
+        read += socket.read(&mut buffer).unwrap_or(0);
+        side.inputs.len() == 2
+    });
+    let hello = Input::Client { connection, request: ClientRequest::new(2, Body::Hello) };
+    assert_eq!(side.inputs, [flow(connection, true), hello]);
+    side.inputs.clear();
+
+    let before = side.clients.usage().memory.used;
+    (0..40).for_each(|_| side.reply(connection, 1 << 20));
+    assert_eq!(side.inputs, [Input::Gone { connection }], "the core is answered once");
+    assert!(side.clients.usage().memory.used < before + (9 << 20), "and its memory is free");
+}
+
+#[test]
+fn surplus_connections_are_refused_until_there_is_room() {
+    let mut side = Side::new(2);
     let mut first = side.connect();
     let connection = side.identify(&mut first);
     let _second = side.connect();
     let mut third = side.connect();
     let read = ClientRequest::new(5, Body::Read { mode: ReadMode::Leader, payload: Bytes::from_static(b"x") });
-    let session = SessionId { index: iosdb_core::ids::Index(1), position: 0 };
+    let session = SessionId { index: Index(1), position: 0 };
     let write = ClientRequest::new(
         0,
         Body::Write {
@@ -47,7 +105,7 @@ fn surplus_connections_are_refused_until_a_place_is_free() {
     third.write_all(&[frame(&read), frame(&write)].concat()).unwrap();
     side.turns(3);
     let refused = |request| ClientResponse::Refused { request, refusal: Refusal::OVERLOADED };
-    assert_eq!(heard(&mut third), [refused(RequestKey::Tag(5)), refused(RequestKey::Write(session, Sequence(1)))]);
+    assert_eq!(responses(&mut third), [refused(RequestKey::Tag(5)), refused(RequestKey::Write(session, Sequence(1)))]);
     assert!(side.inputs.is_empty(), "the node hears nothing of it: {:?}", side.inputs);
 
     // Requests for the member's status are answered in any case.
@@ -59,54 +117,56 @@ fn surplus_connections_are_refused_until_a_place_is_free() {
     side.identify(&mut third);
     side.now = side.now + Span::secs(60);
     side.turns(3);
-    assert!(!is_closed(&mut third), "it has a place now");
-    assert_eq!((side.clients.count(), side.clients.refused()), (1, 1));
+    assert!(!is_closed(&mut third), "there is room for it now");
+    assert_eq!((side.count(), side.clients.usage().refusals.connections), (1, 1));
 }
 
 #[test]
-fn surplus_connections_are_closed_soon_and_further_ones_at_once() {
-    let mut side = client_side(1);
+fn surplus_connections_time_out_and_the_oldest_gives_way() {
+    let mut side = Side::new(1);
     let mut first = side.connect();
     side.identify(&mut first);
     let mut surplus: Vec<TcpStream> = (0..SURPLUS_MAX).map(|_| side.connect()).collect();
-    side.turn_until(|side| side.clients.count() == 1 + SURPLUS_MAX);
-    let mut further = side.connect();
-    side.turn_until(|_| is_closed(&mut further));
-    surplus[0].write_all(b"rubbish").unwrap();
+    side.turn_until(|side| side.count() == 1 + SURPLUS_MAX);
+    surplus.push(side.connect());
+    let mut oldest = surplus.remove(0);
+    side.turn_until(|_| is_closed(&mut oldest));
+    surplus[0].write_all(b"\xb5 is followed by rubbish").unwrap();
     side.turn_until(|_| is_closed(&mut surplus[0]));
     surplus[1].write_all(&frame(&ClientRequest::new(1, Body::Register))).unwrap();
-    side.turn_until(|_| heard(&mut surplus[1]).len() == 1);
+    side.turn_until(|_| responses(&mut surplus[1]).len() == 1);
     assert!(!is_closed(&mut surplus[1]) && !is_closed(&mut surplus[2]));
     let heard = side.identify(&mut surplus[2]);
     side.now = side.clients.deadline().unwrap();
-    side.turn_until(|side| side.clients.count() == 1);
+    side.turn_until(|side| side.count() == 1);
     assert!(surplus.iter_mut().all(is_closed) && !is_closed(&mut first));
     assert_eq!(side.inputs, [Input::Gone { connection: heard }], "only a connection known to the core is reported");
 }
 
 #[test]
 fn only_idle_connections_are_closed() {
-    let mut side = limited(ClientLimits { connections: 9, memory: 1 << 20, idle: Span::secs(10) });
-    let [mut silent, mut asking, mut told] = [side.connect(), side.connect(), side.connect()];
+    let mut side = Side::with(ClientLimits { connections: 9, memory: 1 << 20, idle: Span::secs(10) });
+    let [mut silent, mut asking, mut answered] = [side.connect(), side.connect(), side.connect()];
     let gone = side.identify(&mut silent);
     side.identify(&mut asking);
-    let to = side.identify(&mut told);
+    let to = side.identify(&mut answered);
     side.now = Time(1) + Span::secs(9);
     side.turn();
     side.identify(&mut asking);
     side.reply(to, 10);
+    side.turn();
     side.now = Time(1) + Span::secs(10);
     side.turn_until(|_| is_closed(&mut silent));
     assert_eq!(side.inputs, [Input::Gone { connection: gone }]);
     side.turns(3);
-    assert!(!is_closed(&mut asking) && !is_closed(&mut told));
+    assert!(!is_closed(&mut asking) && !is_closed(&mut answered));
     side.now = Time(1) + Span::secs(19);
-    side.turn_until(|_| is_closed(&mut asking) && is_closed(&mut told));
+    side.turn_until(|_| is_closed(&mut asking) && is_closed(&mut answered));
 }
 
 #[test]
 fn unidentified_connections_take_no_memory_from_clients() {
-    let mut side = limited(ClientLimits { connections: 100, memory: 16 << 20, idle: Span::ZERO });
+    let mut side = Side::with(ClientLimits { connections: 100, memory: 16 << 20, idle: Span::ZERO });
     let mut known = side.connect();
     let connection = side.identify(&mut known);
     // Each starts a request and never completes it.
@@ -120,7 +180,7 @@ fn unidentified_connections_take_no_memory_from_clients() {
             let _ = unidentified.write_all(piece);
         }
         side.turn();
-        most = most.max(side.clients.memory().used);
+        most = most.max(side.clients.usage().memory.used);
     }
     let closed = unidentified.iter_mut().map(is_closed).filter(|closed| *closed).count();
     assert!((1 << 19..3 << 19).contains(&most), "a sixteenth, give or take what one turn brings: {most}");
@@ -129,16 +189,18 @@ fn unidentified_connections_take_no_memory_from_clients() {
     side.turn();
     assert!(!is_closed(&mut known));
 
-    // At the limit for all clients, an answer that does not fit closes its own connection.
+    // At the limit for all clients, the connection that holds most is closed.
     let mut others: Vec<TcpStream> = (0..3).map(|_| side.connect()).collect();
     let names: Vec<ConnectionId> = others.iter_mut().map(|other| side.identify(other)).collect();
-    names.iter().for_each(|name| side.reply(*name, 7 << 20));
-    assert_eq!(side.inputs, [Input::Gone { connection: names[2] }]);
+    names.iter().zip([7 << 20, 15 << 20, 7 << 20]).for_each(|(name, length)| side.reply(*name, length));
+    side.turn();
+    side.inputs.retain(|input| !matches!(input, Input::Flow { .. }));
+    assert_eq!(side.inputs, [Input::Gone { connection: names[1] }]);
 }
 
 #[test]
 fn one_iteration_reads_a_limited_share() {
-    let mut side = client_side(100);
+    let mut side = Side::new(100);
     let mut sockets: Vec<TcpStream> = (0..64).map(|_| side.connect()).collect();
     for socket in &mut sockets {
         side.identify(socket);
@@ -159,7 +221,7 @@ fn one_iteration_reads_a_limited_share() {
 
 #[test]
 fn busy_clients_do_not_starve_others() {
-    let mut side = client_side(100);
+    let mut side = Side::new(100);
     // Each sends without pause, and one iteration reads the data of at most four.
     let mut sockets: Vec<TcpStream> = (0..12).map(|_| side.connect()).collect();
     let names: Vec<ConnectionId> = sockets.iter_mut().map(|socket| side.identify(socket)).collect();
@@ -193,7 +255,7 @@ fn busy_clients_do_not_starve_others() {
 
 #[test]
 fn requests_of_many_clients_are_read_in_order_and_answered() {
-    let mut side = client_side(200);
+    let mut side = Side::new(200);
     let mut sockets: Vec<TcpStream> = (0..100).map(|_| side.connect()).collect();
     let names: Vec<ConnectionId> = sockets.iter_mut().map(|socket| side.identify(socket)).collect();
     // Some requests are longer than a batched read, and some arrive in halves.
@@ -213,28 +275,12 @@ fn requests_of_many_clients_are_read_in_order_and_answered() {
     }
     side.turn();
     for socket in &mut sockets {
-        let said = heard(socket);
-        assert_eq!(said.len(), 150);
-        let lengths = said.iter().map(|response| match response {
+        let received = responses(socket);
+        assert_eq!(received.len(), 150);
+        let lengths = received.iter().map(|response| match response {
             ClientResponse::Read { payload, .. } => payload.len(),
             other => panic!("{other:?}"),
         });
         assert!(lengths.eq((0..150).map(|tag| tag * 20)));
     }
-}
-
-#[test]
-fn unidentified_connections_cannot_keep_a_member_out() {
-    let (mut low, mut high) = pair();
-    let address = low.peers.listener().local_addr().unwrap();
-    let mut now = Time(1);
-    let mut unidentified: Vec<TcpStream> =
-        (0..UNIDENTIFIED_MAX + 5).map(|_| TcpStream::connect(address).unwrap()).collect();
-    (0..10).for_each(|_| low.turn(now));
-    let closed = unidentified.iter_mut().map(is_closed).collect::<Vec<_>>();
-    assert!(
-        closed[..5].iter().all(|closed| *closed) && closed[5..].iter().all(|closed| !closed),
-        "the oldest ones are closed"
-    );
-    run(&mut [&mut low, &mut high], &mut now, |sides| sides[0].links(1, true) == 1 && sides[1].links(0, true) == 1);
 }

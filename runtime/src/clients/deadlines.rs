@@ -1,23 +1,26 @@
 //! The next deadline of each connection, ordered by time.
 
-use iosdb_core::time::Time;
+use iosdb_core::{ids::ConnectionId, time::Time};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// At most one deadline per connection.
 #[derive(Debug, Default)]
-pub(crate) struct Deadlines {
+pub(super) struct Deadlines {
     /// Both fields hold the same deadlines.
-    by_connection: BTreeMap<u64, Time>,
-    by_time: BTreeSet<(Time, u64)>,
+    by_connection: BTreeMap<ConnectionId, Time>,
+    by_time: BTreeSet<(Time, ConnectionId)>,
 }
 
 impl Deadlines {
     /// Sets the deadline of a connection, or removes it.
-    pub(crate) fn set(&mut self, connection: u64, at: Option<Time>) {
+    pub(super) fn set(&mut self, connection: ConnectionId, at: Option<Time>) {
         let before = match at {
             Some(at) => self.by_connection.insert(connection, at),
             None => self.by_connection.remove(&connection),
         };
+        if before == at {
+            return;
+        }
         if let Some(before) = before {
             self.by_time.remove(&(before, connection));
         }
@@ -25,18 +28,13 @@ impl Deadlines {
     }
 
     /// The earliest deadline.
-    pub(crate) fn first(&self) -> Option<Time> {
+    pub(super) fn first(&self) -> Option<Time> {
         self.by_time.first().map(|(at, _)| *at)
     }
 
     /// A connection whose deadline has passed. It is returned again until its deadline changes.
-    pub(crate) fn due(&self, now: Time) -> Option<u64> {
+    pub(super) fn due(&self, now: Time) -> Option<ConnectionId> {
         self.by_time.first().filter(|(at, _)| *at <= now).map(|(_, connection)| *connection)
-    }
-
-    #[cfg(test)]
-    pub(crate) fn is_empty(&self) -> bool {
-        self.by_connection.is_empty() && self.by_time.is_empty()
     }
 }
 
@@ -48,13 +46,13 @@ mod tests {
     fn the_latest_setting_counts_and_the_earliest_deadline_is_due_first() {
         let mut deadlines = Deadlines::default();
         for (connection, at) in [(1, Some(30)), (2, Some(20)), (1, Some(10)), (3, Some(5)), (3, None), (4, None)] {
-            deadlines.set(connection, at.map(Time));
+            deadlines.set(ConnectionId(connection), at.map(Time));
         }
         assert_eq!(deadlines.first(), Some(Time(10)));
-        assert_eq!((deadlines.due(Time(9)), deadlines.due(Time(10))), (None, Some(1)));
-        deadlines.set(1, None);
-        assert_eq!((deadlines.due(Time(19)), deadlines.due(Time(25))), (None, Some(2)));
-        deadlines.set(2, None);
-        assert!(deadlines.is_empty());
+        assert_eq!((deadlines.due(Time(9)), deadlines.due(Time(10))), (None, Some(ConnectionId(1))));
+        deadlines.set(ConnectionId(1), None);
+        assert_eq!((deadlines.due(Time(19)), deadlines.due(Time(25))), (None, Some(ConnectionId(2))));
+        deadlines.set(ConnectionId(2), None);
+        assert!(deadlines.by_connection.is_empty() && deadlines.by_time.is_empty());
     }
 }

@@ -1,0 +1,251 @@
+//! Listening sockets. They are bound early, so that a port in use is reported at once, and listen late, so that an
+//! open port also answers.
+//!
+//! An orchestrator may publish a member's own name, or configure its address, only after the process has started. So
+//! binding waits for both.
+
+use crate::{clock::Clock, log_limiter::LogLimiter, names, pipe::Pipe, tls::Certificates};
+use iosdb_core::time::{Span, Time};
+use mio::{
+    Interest, Registry, Token,
+    net::{TcpListener, TcpStream},
+};
+use rustix::net::{AddressFamily, SocketType, sockopt};
+use std::{
+    fmt, io,
+    net::SocketAddr,
+    os::fd::{AsFd, BorrowedFd, OwnedFd},
+    thread,
+    time::Duration,
+};
+
+/// How long to wait before resolving or binding again.
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// Maximum number of connections that wait to be accepted.
+const BACKLOG: i32 = 1024;
+/// Pause after the system refused to accept a connection, usually for lack of file descriptors.
+const PAUSE: Span = Span::millis(100);
+/// Maximum number of connections accepted in one loop iteration. Each takes tens of microseconds, during which the
+/// existing connections have to wait.
+const TURN_MAX: usize = 16;
+
+/// Why a socket cannot listen.
+#[derive(Debug)]
+pub enum ListenError {
+    /// A system call has failed. `kind` says who would connect there.
+    Socket { address: SocketAddr, kind: &'static str, error: io::Error },
+    /// The address is not of the form `host:port`.
+    Name { name: String, error: io::Error },
+}
+
+impl fmt::Display for ListenError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Socket { address, kind, error } if error.kind() == io::ErrorKind::AddrInUse => write!(
+                f,
+                "cannot listen for {kind} on {address}: the address is in use. Give this member another address in the \
+                 configurations of all members, or stop the process that uses it; to see which one it is"
+            ),
+            Self::Socket { address, kind, error }
+                if error.kind() == io::ErrorKind::PermissionDenied && address.port() < 1024 =>
+            {
+                write!(f, "cannot listen for {kind} on {address}: {error}. Choose a port from 1024 on")
+            }
+            Self::Socket { address, kind, error } => write!(f, "cannot listen for {kind} on {address}: {error}"),
+            Self::Name { name, error } => {
+                write!(f, "cannot listen on {name}: {error}. Write host:port, such as 0.0.0.0:8090")
+            }
+        }
+    }
+}
+
+impl std::error::Error for ListenError {}
+
+/// A bound socket. It refuses connections until [`BoundSocket::listen`].
+#[derive(Debug)]
+pub struct BoundSocket {
+    socket: OwnedFd,
+    pub address: SocketAddr,
+    kind: &'static str,
+}
+
+impl BoundSocket {
+    /// Starts to accept connections. Warns of the `risk` if they may come from other machines.
+    pub fn listen(self, risk: Option<&str>) -> Result<Listener, ListenError> {
+        let Self { socket, address, kind } = self;
+        if let Some(risk) = risk.filter(|_| !address.ip().is_loopback()) {
+            tracing::warn!(%address, "listening for {kind} beyond this machine, {risk}");
+        }
+        let listen = || {
+            rustix::net::listen(&socket, BACKLOG)?;
+            let listener = std::net::TcpListener::from(socket);
+            listener.set_nonblocking(true)?;
+            Ok(TcpListener::from_std(listener))
+        };
+        let socket = listen().map_err(|error| ListenError::Socket { address, kind, error })?;
+        Ok(Listener { socket, kind, certificates: None, at: Some(Time::ZERO), failures: LogLimiter::default() })
+    }
+}
+
+/// A listening socket that makes a [`Pipe`] of each connection.
+#[derive(Debug)]
+pub struct Listener {
+    socket: TcpListener,
+    /// Who connects here, for log messages.
+    kind: &'static str,
+    certificates: Option<Certificates>,
+    /// When to accept next; `None` if no connection waits.
+    at: Option<Time>,
+    failures: LogLimiter,
+}
+
+impl Listener {
+    /// Binds a socket to `name`, a `host:port`. `kind` says in messages who will connect there. Waits as long as the
+    /// name cannot be resolved, or resolves to an address that this machine does not have.
+    #[expect(clippy::disallowed_methods, reason = "a member that cannot listen yet has nothing else to do")]
+    pub fn bind(name: &str, kind: &'static str) -> Result<BoundSocket, ListenError> {
+        let (mut clock, mut limit) = (Clock::default(), LogLimiter::default());
+        loop {
+            let (address, error) = match names::resolve(name) {
+                Ok(address) => match bind_to(address) {
+                    Ok(socket) => return Ok(BoundSocket { socket, address, kind }),
+                    Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => (Some(address), error),
+                    Err(error) => return Err(ListenError::Socket { address, kind, error }),
+                },
+                Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
+                    return Err(ListenError::Name { name: name.to_owned(), error });
+                }
+                Err(error) => (None, error),
+            };
+            if limit.record(clock.now()).is_some() {
+                log_wait(name, address, kind, &error);
+            }
+            thread::sleep(RETRY_AFTER);
+        }
+    }
+
+    /// With certificates, all connections speak TLS and nothing else.
+    pub fn with_tls(self, certificates: Option<Certificates>) -> Self {
+        Self { certificates, ..self }
+    }
+
+    pub fn certificates(&self) -> Option<&Certificates> {
+        self.certificates.as_ref()
+    }
+
+    pub fn address(&self) -> io::Result<SocketAddr> {
+        self.socket.local_addr()
+    }
+
+    /// Makes a poll report events for [`Listener::ready`].
+    pub fn register(&mut self, registry: &Registry, token: Token) -> io::Result<()> {
+        registry.register(&mut self.socket, token, Interest::READABLE)
+    }
+
+    /// Takes note that the poll reported waiting connections. A pause that has begun continues.
+    pub fn ready(&mut self) {
+        self.at = self.at.or(Some(Time::ZERO));
+    }
+
+    /// When [`Listener::accept`] is due even without an event.
+    pub fn deadline(&self) -> Option<Time> {
+        self.at
+    }
+
+    /// Accepts a few waiting connections.
+    pub fn accept(&mut self, now: Time) -> Vec<(Pipe, SocketAddr)> {
+        let mut accepted = Vec::new();
+        for _ in 0..TURN_MAX {
+            if self.at.is_none_or(|at| at > now) {
+                break;
+            }
+            match self.socket.accept() {
+                Ok((socket, address)) => match self.pipe(socket) {
+                    Ok(pipe) => accepted.push((pipe, address)),
+                    Err(error) => self.log_failure(now, &error),
+                },
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => self.at = None,
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => {
+                    self.log_failure(now, &error);
+                    self.at = Some(now + PAUSE);
+                }
+            }
+        }
+        accepted
+    }
+
+    fn pipe(&self, socket: TcpStream) -> io::Result<Pipe> {
+        let pipe = Pipe::new(socket);
+        pipe.tune()?;
+        Ok(match &self.certificates {
+            Some(certificates) => pipe.with_tls(certificates.session()?),
+            None => pipe,
+        })
+    }
+
+    fn log_failure(&mut self, now: Time, error: &io::Error) {
+        if let Some(suppressed) = self.failures.record(now) {
+            tracing::warn!(%error, kind = self.kind, suppressed, "cannot accept a connection");
+        }
+    }
+}
+
+impl AsFd for Listener {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.socket.as_fd()
+    }
+}
+
+fn log_wait(name: &str, address: Option<SocketAddr>, kind: &str, error: &io::Error) {
+    match address {
+        None => tracing::warn!(
+            name, %error,
+            "waiting to listen for {kind}: the name of this member cannot be resolved yet"
+        ),
+        Some(address) => tracing::warn!(
+            name, %address, %error,
+            "waiting to listen for {kind}: this machine does not have the address yet. If it is that of a gateway in \
+             front of this machine, set listen_peer, listen_client or listen_http in ios.toml to one that it has"
+        ),
+    }
+}
+
+fn bind_to(address: SocketAddr) -> io::Result<OwnedFd> {
+    let family = if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
+    let socket = rustix::net::socket(family, SocketType::STREAM, None)?;
+    rustix::io::fcntl_setfd(&socket, rustix::io::FdFlags::CLOEXEC)?;
+    // Connections of an earlier process may still occupy the port.
+    sockopt::set_socket_reuseaddr(&socket, true)?;
+    rustix::net::bind(&socket, &address)?;
+    Ok(socket)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::net::TcpStream;
+
+    #[test]
+    fn an_iteration_accepts_a_limited_number_of_connections() {
+        let mut listener = Listener::bind("127.0.0.1:0", "clients").unwrap().listen(None).unwrap();
+        let address = listener.address().unwrap();
+        let batch: Vec<_> = (0..TURN_MAX + 3).map(|_| TcpStream::connect(address).unwrap()).collect();
+        let first = listener.accept(Time(1));
+        assert_eq!((first.len(), listener.deadline()), (TURN_MAX, Some(Time::ZERO)), "the others have their turn soon");
+        assert_eq!((listener.accept(Time(1)).len(), listener.deadline()), (3, None));
+        drop(batch);
+    }
+
+    #[test]
+    fn a_bound_port_is_taken_and_an_opened_one_answers() {
+        let bound = Listener::bind("localhost:0", "clients").unwrap();
+        let address = std::net::TcpListener::from(bound.socket.try_clone().unwrap()).local_addr().unwrap();
+        assert_eq!(TcpStream::connect(address).unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
+        let _listener = bound.listen(None).unwrap();
+        TcpStream::connect(address).unwrap();
+        let taken = Listener::bind(&address.to_string(), "peers").unwrap_err().to_string();
+        assert!(taken.contains("cannot listen for peers") && taken.contains("the address is in use"), "{taken}");
+        assert!(Listener::bind("nonsense", "peers").unwrap_err().to_string().contains("cannot listen on nonsense"));
+    }
+}

@@ -1,0 +1,107 @@
+//! The TLS state of one connection, without any I/O.
+
+use super::{certificate::Certificate, verify};
+use rustls::{ClientConfig, ClientConnection, Connection, pki_types::ServerName};
+use std::{
+    io::{self, BufRead, Write},
+    sync::Arc,
+};
+
+/// One side of a TLS connection, for [`Pipe::with_tls`](crate::Pipe::with_tls).
+#[derive(Debug)]
+pub struct Session {
+    connection: Connection,
+    /// Plain text that is not encrypted yet. Small messages gather here and share one record.
+    unsent: Vec<u8>,
+    /// The other side has sent something, so it is not a probe that only opens the port.
+    has_begun: bool,
+    /// Why the handshake has failed.
+    failure: Option<String>,
+}
+
+impl Session {
+    /// The client's side of a connection to `host`, which is a DNS name or an IP address.
+    pub fn client(config: Arc<ClientConfig>, host: &str) -> io::Result<Self> {
+        let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
+        Ok(Self::new(ClientConnection::new(config, name).map_err(io::Error::other)?.into()))
+    }
+
+    pub(super) fn new(mut connection: Connection) -> Self {
+        // The owner of the pipe bounds its output.
+        connection.set_buffer_limit(None);
+        Self { connection, unsent: Vec::new(), has_begun: false, failure: None }
+    }
+
+    /// The protocol that both sides have agreed on in the handshake.
+    pub fn alpn(&self) -> Option<&[u8]> {
+        self.connection.alpn_protocol()
+    }
+
+    /// The common name in the verified certificate of the other side.
+    pub fn identity(&self) -> Option<String> {
+        let certificates = self.connection.peer_certificates().filter(|_| !self.connection.is_handshaking())?;
+        Certificate::parse(certificates.first()?)?.common_name()
+    }
+
+    /// Why the handshake has failed. Call it when the connection ends; it returns a failure only once.
+    pub fn take_handshake_failure(&mut self) -> Option<String> {
+        let has_failed = std::mem::take(&mut self.has_begun) && self.connection.is_handshaking();
+        let why = "the client has not completed it. Check that it trusts this member's certificate";
+        has_failed.then(|| self.failure.take().unwrap_or_else(|| why.to_owned()))
+    }
+
+    /// Decrypts received bytes, and gives them to `take`. After an error, the output has an alert for the other side.
+    pub(crate) fn receive(&mut self, mut bytes: &[u8], mut take: impl FnMut(&[u8])) -> Result<(), String> {
+        self.has_begun = true;
+        while !bytes.is_empty() {
+            // `rustls` reads nothing after the other side has closed the session.
+            if self.connection.read_tls(&mut bytes).map_err(|error| error.to_string())? == 0 {
+                return Ok(());
+            }
+            self.connection
+                .process_new_packets()
+                .map_err(|error| self.failure.insert(verify::explain(&error)).clone())?;
+            let mut reader = self.connection.reader();
+            while let Ok(plain @ [_, ..]) = reader.fill_buf() {
+                let length = plain.len();
+                take(plain);
+                reader.consume(length);
+            }
+        }
+        Ok(())
+    }
+
+    /// Queues plain text for [`Session::take_output`].
+    pub(crate) fn send(&mut self, plain: &[u8]) {
+        self.unsent.extend_from_slice(plain);
+    }
+
+    /// Bytes of queued plain text.
+    pub(crate) fn unsent(&self) -> usize {
+        self.unsent.len()
+    }
+
+    /// Tells the other side that nothing follows the queued text.
+    pub(crate) fn close(&mut self) {
+        self.encrypt();
+        self.connection.send_close_notify();
+    }
+
+    /// Encrypted bytes for the socket.
+    pub(crate) fn take_output(&mut self) -> Vec<u8> {
+        self.encrypt();
+        let mut output = Vec::new();
+        while self.connection.wants_write() {
+            self.connection.write_tls(&mut output).expect("a vector takes everything");
+        }
+        output
+    }
+
+    /// During the handshake the text stays in `unsent`, where it is counted.
+    fn encrypt(&mut self) {
+        if !self.connection.is_handshaking() {
+            let plain = std::mem::take(&mut self.unsent);
+            self.connection.writer().write_all(&plain).expect("its buffer has no limit");
+        }
+    }
+}

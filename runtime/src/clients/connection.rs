@@ -1,0 +1,123 @@
+//! One client connection, and the choice of its protocol.
+
+use super::native::Native;
+use iosdb_core::{caller::Caller, time::Time, wire::MAGIC};
+use iosdb_gateway::Scope;
+use iosdb_net::{Broken, NATIVE_ALPN, Pipe};
+use std::{net::SocketAddr, os::fd::BorrowedFd};
+
+/// Backpressure begins above this many bytes of unsent responses: the client's requests are not read.
+const HIGH_WATER: usize = 1 << 20;
+
+pub(super) enum Protocol {
+    /// The TLS handshake is under way, or the client has sent nothing yet. Holds the bytes of the first read.
+    Unknown(Vec<u8>),
+    Native(Native),
+    /// HTTP/1.1 or HTTP/2, which includes gRPC. The gateway has the state.
+    Http {
+        /// The gateway takes no more input until the client has read a response.
+        is_paused: bool,
+    },
+    /// The last output is being sent, and then the client closes the connection. If this side closed it first, data on
+    /// its way from the client would cause a reset, which destroys the output.
+    Closing {
+        /// The sending direction is closed. Each attempt raises an event, so repeating it would keep the loop busy.
+        is_shut_down: bool,
+    },
+}
+
+pub(super) struct Connection {
+    pub(super) pipe: Pipe,
+    pub(super) protocol: Protocol,
+    pub(super) address: SocketAddr,
+    /// The address, the common name in the client's verified certificate, and the program that it has named.
+    pub(super) caller: Caller,
+    /// What the address that accepted it serves.
+    pub(super) listener_scope: Scope,
+    /// It was accepted above the limit on connections.
+    pub(super) is_surplus: bool,
+    /// Its first request must arrive by this time.
+    pub(super) identify_by: Time,
+    /// When a request or a response last made progress.
+    pub(super) active_at: Time,
+    /// The client has closed its direction, and all its data is read.
+    pub(super) is_at_eof: bool,
+    /// Whether it is in `Clients::readable`, and in `Clients::unsent`.
+    pub(super) is_readable: bool,
+    pub(super) is_unsent: bool,
+    /// Its bytes in the memory budget, and those of them that count as unidentified.
+    pub(super) charged: (usize, usize),
+}
+
+impl Connection {
+    pub(super) fn new(pipe: Pipe, address: SocketAddr, listener_scope: Scope, now: Time) -> Self {
+        Self {
+            pipe,
+            protocol: Protocol::Unknown(Vec::new()),
+            address,
+            caller: Caller::at(address),
+            listener_scope,
+            is_surplus: false,
+            identify_by: now,
+            active_at: now,
+            is_at_eof: false,
+            is_readable: false,
+            is_unsent: false,
+            charged: (0, 0),
+        }
+    }
+
+    /// Chooses the protocol once the first byte has arrived, and returns the bytes read so far. One byte is enough:
+    /// every native frame begins with [`MAGIC`], which is not ASCII, and every HTTP request begins with ASCII.
+    pub(super) fn detect_protocol(&mut self) -> Result<Option<Vec<u8>>, Broken> {
+        let first = match &mut self.protocol {
+            Protocol::Unknown(first) if !first.is_empty() => std::mem::take(first),
+            _ => return Ok(None),
+        };
+        let tls = self.pipe.tls();
+        if let Some(user) = tls.as_ref().and_then(|tls| tls.identity()) {
+            let invalid = |error| Broken::Tls(format!("the common name in its certificate is no user: {error}"));
+            self.caller = self.caller.with_user(&user).map_err(invalid)?;
+        }
+        let is_native = tls.and_then(|tls| tls.alpn()).map_or(first[0] == MAGIC, |alpn| alpn == NATIVE_ALPN);
+        self.protocol = match is_native && self.listener_scope != Scope::Monitoring {
+            true => Protocol::Native(Native::default()),
+            false => Protocol::Http { is_paused: false },
+        };
+        Ok(Some(first))
+    }
+
+    /// The requests that it may make now.
+    pub(super) fn scope(&self) -> Scope {
+        if self.is_surplus && self.listener_scope == Scope::Full { Scope::Surplus } else { self.listener_scope }
+    }
+
+    /// Whether it is within the limit on connections, and has sent a native request or has begun an HTTP request.
+    pub(super) fn is_identified(&self) -> bool {
+        match &self.protocol {
+            Protocol::Unknown(_) => false,
+            Protocol::Native(native) => native.is_identified,
+            Protocol::Http { .. } | Protocol::Closing { .. } => !self.is_surplus,
+        }
+    }
+
+    /// Whether the client has to read responses before more of its requests are read.
+    pub(super) fn has_backpressure(&self) -> bool {
+        self.pipe.queued() > HIGH_WATER || matches!(self.protocol, Protocol::Http { is_paused: true })
+    }
+
+    /// Whether there may be data to read, and no backpressure forbids it.
+    pub(super) fn may_read(&self) -> bool {
+        self.pipe.is_readable() && !self.is_at_eof && !self.has_backpressure()
+    }
+
+    /// The socket for a batched read, if [`Connection::may_read`].
+    pub(super) fn source(&self) -> Option<BorrowedFd<'_>> {
+        if self.may_read() { self.pipe.source() } else { None }
+    }
+
+    /// Bytes of unsent responses and of an incomplete native request. The gateway counts its own buffers.
+    pub(super) fn memory(&self) -> usize {
+        self.pipe.queued() + if let Protocol::Native(native) = &self.protocol { native.memory() } else { 0 }
+    }
+}

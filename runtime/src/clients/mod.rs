@@ -1,0 +1,282 @@
+//! The client side of a member: all its addresses for clients, and all protocols at each of them.
+//!
+//! ```text
+//! listeners --> table of connections --+--> native frames ---------------------------+--> inputs of the node
+//!                                      +--> gateway: HTTP/1.1, HTTP/2 --+--> etcd ---+
+//!                                                                       +--> router -+
+//! ```
+//! The [`table`] has all limits, and a [`connection`] chooses its protocol by ALPN or by its first byte. The methods
+//! in this file are the interface for the event loop, and pass only the values of the [seam](crate::seam).
+//!
+//! Peers are served first in every loop iteration. To keep iterations short, each accepts, [reads](receive) and closes
+//! a limited number of clients.
+
+mod connection;
+mod deadlines;
+mod editor;
+mod native;
+mod receive;
+mod send;
+mod table;
+#[cfg(test)]
+mod tests;
+
+pub use table::ClientLimits;
+pub(crate) use table::SURPLUS_MAX;
+
+use crate::{
+    http::Router,
+    metrics::{Counter, Registry},
+    seam::{ClientUsage, Detail, NodeStatus},
+    source::Source,
+};
+use connection::{Connection, Protocol};
+use iosdb_core::{
+    ids::ConnectionId,
+    interface::Input,
+    message::{Certificate, ClientResponse, Refusals},
+    time::Time,
+    wire::Encoder,
+};
+use iosdb_gateway::{Gateway, Scope};
+use iosdb_net::{BATCH_MIN, IoBatch, Listener, LogLimiter, ReadBuffer, tls::TlsStatus};
+use mio::event::Event;
+use std::{collections::VecDeque, io};
+use table::Table;
+
+/// Failed handshakes that are logged before the rate is limited. They may be those of different clients.
+const HANDSHAKES_LOGGED: u32 = 10;
+
+pub(crate) struct Clients {
+    listeners: Vec<(Listener, Scope)>,
+    table: Table,
+    gateway: Gateway,
+    router: Router,
+    editor: editor::Editor,
+    /// False while the node reads its data.
+    is_open: bool,
+    /// Connections to read from, in this order. Some may be closed already.
+    readable: VecDeque<ConnectionId>,
+    /// Connections with unsent responses, oldest response first. Some may be closed already.
+    unsent: Vec<ConnectionId>,
+    io_batch: IoBatch,
+    read_buffer: ReadBuffer,
+    encoder: Encoder,
+    handshake_failures: Counter,
+    handshake_log: LogLimiter,
+    unidentified_log: LogLimiter,
+    error_log: LogLimiter,
+}
+
+impl Clients {
+    /// The client side of a node that is not open yet. It has no listeners.
+    pub(crate) fn new(limits: ClientLimits, gateway: Gateway, router: Router, metrics: &Registry) -> Self {
+        let help = "Failed TLS handshakes. The log has the client and the reason";
+        Self {
+            listeners: Vec::new(),
+            table: Table::new(limits, metrics),
+            gateway,
+            router,
+            editor: editor::Editor::new(String::new()),
+            is_open: false,
+            readable: VecDeque::new(),
+            unsent: Vec::new(),
+            io_batch: IoBatch::of(BATCH_MIN),
+            read_buffer: ReadBuffer::default(),
+            encoder: Encoder::default(),
+            handshake_failures: metrics.counter("ios_tls_handshake_failures_total", help),
+            handshake_log: LogLimiter::after(HANDSHAKES_LOGGED),
+            unidentified_log: LogLimiter::default(),
+            error_log: LogLimiter::default(),
+        }
+    }
+
+    /// Also accepts connections from `listener`, for the requests in `scope`.
+    pub(crate) fn listen(&mut self, mut listener: Listener, scope: Scope, poll: &mio::Registry) -> io::Result<()> {
+        listener.register(poll, Source::ClientListener.token())?;
+        self.listeners.push((listener, scope));
+        Ok(())
+    }
+
+    /// Changes of the members go to this address of the member itself.
+    pub(crate) fn with_endpoint(self, endpoint: String) -> Self {
+        Self { editor: editor::Editor::new(endpoint), ..self }
+    }
+
+    /// From now on the node takes requests.
+    pub(crate) fn open(&mut self) {
+        self.is_open = true;
+    }
+
+    /// Takes note of an event of the poll, if it concerns clients.
+    pub(crate) fn ready(&mut self, source: Source, event: &Event) {
+        match source {
+            Source::ClientListener => self.listeners.iter_mut().for_each(|(listener, _)| listener.ready()),
+            Source::Client(id) => {
+                let Some(connection) = self.table.get_mut(id) else { return };
+                connection.pipe.ready(event);
+                mark_readable(&mut self.readable, id, connection);
+                if connection.pipe.queued() > 0 || connection.has_backpressure() {
+                    mark_unsent(&mut self.unsent, id, connection);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// When the next loop iteration is due even without an event.
+    pub(crate) fn deadline(&self) -> Option<Time> {
+        let has_work = !self.readable.is_empty() || self.gateway.is_active() || self.router.needs_diagnostics();
+        let listeners = self.listeners.iter().map(|(listener, _)| listener.deadline());
+        let others =
+            [has_work.then_some(Time::ZERO), self.table.deadline(), self.gateway.deadline(), self.editor.deadline()];
+        listeners.chain(others).flatten().min()
+    }
+
+    /// Whether [`Clients::serve`] has work to do, and how much of the status it needs for that.
+    pub(crate) fn needs_status(&self, now: Time) -> Option<Detail> {
+        if self.router.needs_diagnostics() {
+            return Some(Detail::Diagnostics);
+        }
+        (self.gateway.is_active() || self.gateway.deadline().is_some_and(|at| at <= now)).then_some(Detail::Basic)
+    }
+
+    /// Advances the requests over HTTP and gRPC. Requests for the node are appended to `inputs`, here and below.
+    pub(crate) fn serve(&mut self, now: Time, status: NodeStatus, inputs: &mut VecDeque<Input>) {
+        if let Some(diagnostics) = status.diagnostics {
+            let reload_failures = self.tls_status().map_or(0, |tls| tls.reload_failures);
+            self.router.render_pages(&mut self.gateway, &diagnostics, reload_failures);
+        }
+        let member = &status.member.status;
+        let follows = member.leader.is_some_and(|leader| leader != member.node);
+        self.gateway.turn(now, status.member);
+        for (tag, edit) in self.gateway.take_edits() {
+            self.editor.begin(now, tag, edit).into_iter().for_each(|refused| self.gateway.edited(now, refused));
+        }
+        self.router.route(now, &mut self.gateway, follows);
+        self.gateway.take_inputs(inputs);
+    }
+
+    /// Replaces [`Clients::serve`] until the node is open.
+    pub(crate) fn serve_without_node(&mut self, now: Time) {
+        while self.gateway.is_active() {
+            self.gateway.turn_without_member(now);
+            self.router.route_without_node(&mut self.gateway);
+        }
+    }
+
+    /// Takes a response of the node.
+    pub(crate) fn reply(
+        &mut self,
+        now: Time,
+        to: ConnectionId,
+        response: ClientResponse,
+        inputs: &mut VecDeque<Input>,
+    ) {
+        if to.is_local() {
+            self.gateway.node_responded(now, to, response);
+        } else {
+            self.queue_response(now, to, &response, inputs);
+        }
+    }
+
+    /// Closes a connection on request of the node, which therefore gets no input about it.
+    pub(crate) fn hang_up(&mut self, now: Time, id: ConnectionId) {
+        if id.is_local() {
+            self.gateway.node_closed(now, id);
+        } else {
+            self.close(now, id, "the node asked for it", &mut VecDeque::new());
+        }
+    }
+
+    /// The node has stopped: ends all requests over HTTP and gRPC.
+    pub(crate) fn stop(&mut self, now: Time) {
+        self.router.stop(&mut self.gateway);
+        self.gateway.stop(now);
+    }
+
+    /// Number of connections that the next [`Clients::flush`] sends on, besides those of the gateway.
+    pub(crate) fn unsent(&self) -> usize {
+        self.unsent.len()
+    }
+
+    /// Whether any response waits for its socket.
+    pub(crate) fn has_unsent(&self) -> bool {
+        self.table.iter().any(|(_, connection)| connection.pipe.queued() > 0)
+    }
+
+    pub(crate) fn usage(&self) -> ClientUsage {
+        let certificate = |TlsStatus { valid_from, expires, reload_error, is_for_servers, defect, .. }| Certificate {
+            not_before: valid_from,
+            not_after: expires,
+            reload_error,
+            is_for_servers,
+            defect,
+        };
+        ClientUsage {
+            connections: self.table.connections(),
+            memory: self.table.memory(&self.gateway),
+            refusals: Refusals { requests: self.gateway.refused_calls(), ..self.table.refusals() },
+            certificate: self.tls_status().map(certificate),
+        }
+    }
+
+    fn tls_status(&self) -> Option<TlsStatus> {
+        self.listeners.iter().find_map(|(listener, _)| Some(listener.certificates()?.status()))
+    }
+
+    /// Closes a connection after its queued output.
+    fn close_gracefully(&mut self, now: Time, id: ConnectionId, why: &str, inputs: &mut VecDeque<Input>) {
+        let Some(connection) = self.table.get_mut(id) else { return };
+        tracing::debug!(connection = id.0, why, "sending the last response");
+        let protocol = std::mem::replace(&mut connection.protocol, Protocol::Closing { is_shut_down: false });
+        connection.active_at = now;
+        connection.pipe.finish();
+        mark_unsent(&mut self.unsent, id, connection);
+        self.release(id, &protocol, inputs);
+    }
+
+    /// Closes a connection at once.
+    fn close(&mut self, now: Time, id: ConnectionId, why: &str, inputs: &mut VecDeque<Input>) {
+        self.report_handshake(now, id);
+        let Some(connection) = self.table.remove(id) else { return };
+        self.release(id, &connection.protocol, inputs);
+        let address = connection.address;
+        if connection.is_identified() || connection.is_surplus {
+            tracing::debug!(connection = id.0, %address, why, "client gone");
+        } else if let Some(suppressed) = self.unidentified_log.record(now) {
+            tracing::info!(%address, why, suppressed, "a connection that sent no request was closed");
+        }
+    }
+
+    /// Ends the requests of a connection.
+    fn release(&mut self, id: ConnectionId, protocol: &Protocol, inputs: &mut VecDeque<Input>) {
+        match protocol {
+            Protocol::Native(native) if native.is_known_to_node => inputs.push_back(Input::Gone { connection: id }),
+            Protocol::Http { .. } => self.gateway.disconnect(id),
+            _ => {}
+        }
+    }
+
+    /// Counts and logs the handshake of a connection that ends, if that has failed.
+    fn report_handshake(&mut self, now: Time, id: ConnectionId) {
+        let Some(Connection { pipe, address, .. }) = self.table.get_mut(id) else { return };
+        let Some(why) = pipe.tls().and_then(|tls| tls.take_handshake_failure()) else { return };
+        self.handshake_failures.inc();
+        if let Some(suppressed) = self.handshake_log.record(now) {
+            tracing::warn!(client = %address, suppressed, %why, "a TLS handshake has failed");
+        }
+    }
+}
+
+fn mark_readable(readable: &mut VecDeque<ConnectionId>, id: ConnectionId, connection: &mut Connection) {
+    if connection.may_read() && !std::mem::replace(&mut connection.is_readable, true) {
+        readable.push_back(id);
+    }
+}
+
+fn mark_unsent(unsent: &mut Vec<ConnectionId>, id: ConnectionId, connection: &mut Connection) {
+    if !std::mem::replace(&mut connection.is_unsent, true) {
+        unsent.push(id);
+    }
+}

@@ -1,0 +1,115 @@
+//! The native protocol on one connection: frames become inputs of the node.
+
+use iosdb_core::{
+    caller::Caller,
+    ids::ConnectionId,
+    interface::Input,
+    message::{ANNOUNCEMENT, Admin, Body, ClientRequest, ClientResponse, Refusal, RequestKey},
+    time::Time,
+    wire::{Encoder, FrameError, FrameReader, SmallPayloads},
+};
+use iosdb_net::{PROGRESS_EVERY, Pipe};
+use std::collections::VecDeque;
+
+/// Which requests reach the node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Admission {
+    All,
+    /// The connection is above the limit. A client may still find another member, and an operator see what is wrong.
+    StatusOnly,
+    /// The node is not open yet.
+    Nothing,
+}
+
+#[derive(Default)]
+pub(super) struct Native {
+    reader: FrameReader<ClientRequest>,
+    /// A complete request has arrived while all requests were admitted.
+    pub(super) is_identified: bool,
+    /// The node has got a request from it, and so must learn when it closes.
+    pub(super) is_known_to_node: bool,
+    /// The node knows of backpressure on this connection.
+    is_reported_full: bool,
+    /// Since when requests arrive without a pause, or since the client last got a report of progress.
+    uploading_since: Option<Time>,
+    /// Responses that do not come from the node, until [`Native::respond`].
+    refusals: Vec<ClientResponse>,
+}
+
+impl Native {
+    /// Appends the requests that `bytes` complete to `inputs`.
+    #[inline]
+    pub(super) fn receive(
+        &mut self,
+        (connection, caller): (ConnectionId, &mut Caller),
+        mut bytes: &[u8],
+        admission: Admission,
+        payloads: &mut SmallPayloads,
+        inputs: &mut VecDeque<Input>,
+    ) -> Result<(), FrameError> {
+        while let Some(mut request) = self.reader.read(&mut bytes, payloads)? {
+            request.set_caller(caller);
+            let refusal = match admission {
+                Admission::StatusOnly if !asks_for_status(&request) => Refusal::OVERLOADED,
+                Admission::Nothing => Refusal::NotReady,
+                _ => {
+                    self.is_known_to_node = true;
+                    self.is_identified |= admission == Admission::All;
+                    inputs.push_back(Input::Client { connection, request });
+                    continue;
+                }
+            };
+            self.refusals.push(ClientResponse::Refused { request: request.key(), refusal });
+        }
+        Ok(())
+    }
+
+    /// Queues the refusals of the last read. Also tells a client on a slow link that its bytes arrive; otherwise it
+    /// would time out, and send them again.
+    pub(super) fn respond(&mut self, now: Time, pipe: &mut Pipe) {
+        let mut push = |response| pipe.push(Encoder::default().encode_for_one(&response).expect("it is short"));
+        std::mem::take(&mut self.refusals).into_iter().for_each(&mut push);
+        if self.reader.pending() == 0 || !self.is_identified {
+            self.uploading_since = None;
+        } else if now.since(*self.uploading_since.get_or_insert(now)) >= PROGRESS_EVERY {
+            self.uploading_since = Some(now);
+            push(ClientResponse::Progress { request: RequestKey::Tag(ANNOUNCEMENT), is_pending: false });
+        }
+    }
+
+    /// Tells the node when backpressure begins or ends.
+    pub(super) fn report_flow(&mut self, connection: ConnectionId, is_full: bool, inputs: &mut VecDeque<Input>) {
+        if self.is_known_to_node && self.is_reported_full != is_full {
+            self.is_reported_full = is_full;
+            // Before all requests, so that the node does not answer more of them; after earlier flow inputs, to keep
+            // their order.
+            let position = inputs.iter().take_while(|input| matches!(input, Input::Flow { .. })).count();
+            inputs.insert(position, Input::Flow { connection, open: !is_full });
+        }
+    }
+
+    /// Bytes of the request that is still arriving.
+    pub(super) fn memory(&self) -> usize {
+        self.reader.memory()
+    }
+}
+
+/// An inquiry belongs to these, because its refusal would pass for that of a later attempt.
+fn asks_for_status(request: &ClientRequest) -> bool {
+    matches!(
+        request.body,
+        Body::Hello | Body::Members | Body::Inquire { .. } | Body::Admin(Admin::Status | Admin::Report)
+    )
+}
+
+/// The refusal that replaces the response to a read if that exceeds the frame limit. An executed write can no longer be
+/// refused: its client reports an unknown outcome.
+pub(super) fn refusal_for(response: &ClientResponse, error: FrameError) -> Option<ClientResponse> {
+    match (response, error) {
+        (ClientResponse::Read { tag, .. }, FrameError::TooLarge { limit, actual }) => Some(ClientResponse::Refused {
+            request: RequestKey::Tag(*tag),
+            refusal: Refusal::TooLarge { limit, actual },
+        }),
+        _ => None,
+    }
+}

@@ -1,0 +1,180 @@
+//! The first half of a loop iteration: accepts connections, closes those that have timed out, and reads.
+
+use super::{
+    Clients,
+    connection::{Connection, Protocol},
+    mark_readable, mark_unsent,
+    native::Admission,
+};
+use crate::source::Source;
+use iosdb_core::{caller::Caller, ids::ConnectionId, interface::Input, time::Time};
+use iosdb_gateway::Gateway;
+use iosdb_net::{BATCH_MAX, Broken, Lost, ReadBuffer};
+use mio::Registry;
+use std::collections::VecDeque;
+
+/// Bytes read from all clients in one loop iteration. The last connection or batch may exceed it.
+const READ_PER_TURN: usize = 1 << 20;
+/// Maximum number of deadlines handled in one loop iteration: many connections may have come at the same time.
+const DEADLINES_PER_TURN: usize = 64;
+
+impl Clients {
+    /// Takes everything that has arrived. Native requests are appended to `inputs`; the others wait for
+    /// [`Clients::serve`].
+    pub(crate) fn receive(&mut self, now: Time, poll: &Registry, inputs: &mut VecDeque<Input>) {
+        self.accept(now, poll, inputs);
+        for _ in 0..DEADLINES_PER_TURN {
+            let Some(id) = self.table.due(now) else { break };
+            let timeout = self.table.timeout(id, &self.gateway).filter(|(at, _)| *at <= now);
+            // An idle client of HTTP/2 is first asked to close the connection.
+            match timeout.filter(|_| !self.gateway.retire(now, id)) {
+                Some((_, why)) => self.close(now, id, why, inputs),
+                None => self.table.schedule(id, &self.gateway),
+            }
+        }
+        self.read_all(now, inputs);
+        self.editor.finish(now).into_iter().for_each(|response| self.gateway.edited(now, response));
+    }
+
+    fn accept(&mut self, now: Time, poll: &Registry, inputs: &mut VecDeque<Input>) {
+        for index in 0..self.listeners.len() {
+            let (listener, scope) = &mut self.listeners[index];
+            let scope = *scope;
+            for (mut pipe, address) in listener.accept(now) {
+                if let Some((id, why)) = self.table.make_room(now, &self.gateway) {
+                    self.close(now, id, why, inputs);
+                }
+                let id = self.table.next_id();
+                if let Err(error) = pipe.register(poll, Source::Client(id).token()) {
+                    if let Some(suppressed) = self.error_log.record(now) {
+                        tracing::warn!(%address, %error, suppressed, "a client's connection could not be set up");
+                    }
+                    continue;
+                }
+                tracing::debug!(connection = id.0, %address, "client connected");
+                self.table.insert(now, Connection::new(pipe, address, scope, now));
+            }
+        }
+    }
+
+    /// Reads from connections in rotation, until this iteration's share is used up.
+    fn read_all(&mut self, now: Time, inputs: &mut VecDeque<Input>) {
+        let (mut share, mut left, mut late) = (READ_PER_TURN, self.readable.len(), Vec::new());
+        while left > 0 && share > 0 {
+            let batch = left.min(BATCH_MAX);
+            self.io_batch.receive(self.readable.iter().take(batch).map(|id| self.table.get(*id)?.source()));
+            for index in 0..batch {
+                let id = self.readable.pop_front().expect("only the end of the queue is removed");
+                let is_late = share == 0;
+                if let Err(why) = self.read(now, id, index, &mut share, inputs) {
+                    self.close(now, id, &why, inputs);
+                }
+                late.extend(self.readable.pop_back_if(|last| is_late && *last == id));
+            }
+            left -= batch;
+        }
+        // Connections that got no share, and have more data than a batch reads, are first in the next iteration.
+        late.into_iter().rev().for_each(|id| self.readable.push_front(id));
+    }
+
+    /// Reads from one connection. `index` is its position in the last io_uring batch. The error says why to close it.
+    fn read(
+        &mut self,
+        now: Time,
+        id: ConnectionId,
+        index: usize,
+        share: &mut usize,
+        inputs: &mut VecDeque<Input>,
+    ) -> Result<(), String> {
+        let is_promoted = self.table.promote(id);
+        let Some(connection) = self.table.get_mut(id) else { return Ok(()) };
+        connection.is_readable = false;
+        if is_promoted {
+            self.gateway.set_scope(id, connection.scope());
+        }
+        if !connection.may_read() {
+            return Ok(());
+        }
+        let was_identified = connection.is_identified() && !is_promoted;
+        match self.read_socket(now, id, index, share, inputs) {
+            Ok(()) => {}
+            Err(Lost::Broken(Broken::Tls(why))) => {
+                self.report_handshake(now, id);
+                self.close_gracefully(now, id, &why, inputs);
+            }
+            Err(lost) => return Err(lost.to_string()),
+        }
+        let connection = self.table.get_mut(id).expect("reading closes no connection");
+        match &mut connection.protocol {
+            Protocol::Native(native) => native.respond(now, &mut connection.pipe),
+            Protocol::Http { is_paused } => *is_paused = !self.gateway.takes_input(id),
+            Protocol::Unknown(_) | Protocol::Closing { .. } => {}
+        }
+        mark_readable(&mut self.readable, id, connection);
+        if connection.pipe.queued() > 0 || connection.is_at_eof {
+            mark_unsent(&mut self.unsent, id, connection);
+        }
+        if !self.is_open && matches!(connection.protocol, Protocol::Native(_)) && connection.pipe.queued() > 0 {
+            // The end of the connection makes a client try another member at once.
+            self.close_gracefully(now, id, "the node is not open yet", inputs);
+        } else if connection.is_identified() && !was_identified {
+            self.table.identified(id, &self.gateway).map_err(|error| error.to_string())?;
+        }
+        Ok(self.table.charge(id)?)
+    }
+
+    /// Passes the available bytes of a connection to its protocol, and subtracts them from `share`.
+    fn read_socket(
+        &mut self,
+        now: Time,
+        id: ConnectionId,
+        index: usize,
+        share: &mut usize,
+        inputs: &mut VecDeque<Input>,
+    ) -> Result<(), Lost> {
+        let Self { table, gateway, io_batch, read_buffer: ReadBuffer { scratch, payloads }, .. } = self;
+        let connection = table.get_mut(id).expect("the caller has it");
+        let admission = match (self.is_open, connection.is_surplus) {
+            (false, _) => Admission::Nothing,
+            (true, true) => Admission::StatusOnly,
+            (true, false) => Admission::All,
+        };
+        let mut deliver = |protocol: &mut Protocol, caller: &mut Caller, gateway: &mut Gateway, bytes: &[u8]| {
+            match protocol {
+                Protocol::Native(native) => native.receive((id, caller), bytes, admission, payloads, inputs)?,
+                Protocol::Http { .. } => gateway.receive(id, bytes),
+                Protocol::Unknown(first) => first.extend_from_slice(bytes),
+                Protocol::Closing { .. } => {}
+            }
+            Ok::<(), Lost>(())
+        };
+        let Connection { pipe, protocol, caller, active_at, .. } = connection;
+        // While output waits, only sending counts as progress. Otherwise a client that never reads could stay for ever.
+        let is_progress = match protocol {
+            Protocol::Closing { .. } => false,
+            Protocol::Http { .. } => pipe.queued() == 0,
+            _ => true,
+        };
+        let result = pipe.read_share(io_batch.received(index), share, scratch, |bytes| {
+            *active_at = if is_progress { now } else { *active_at };
+            deliver(protocol, caller, gateway, bytes)
+        });
+        if let Some(first) = connection.detect_protocol()? {
+            if let Protocol::Http { .. } = connection.protocol {
+                gateway.connect(id);
+                gateway.set_scope(id, connection.scope());
+            }
+            deliver(&mut connection.protocol, &mut connection.caller, gateway, &first)?;
+        }
+        match (result, &connection.protocol) {
+            // An HTTP client may close its direction and still wait for the response.
+            (Err(Lost::Broken(Broken::Closed)), Protocol::Http { .. } | Protocol::Closing { .. }) => {
+                connection.is_at_eof = true;
+                gateway.end_of_input(id);
+                Ok(())
+            }
+            (Err(Lost::Broken(Broken::Tls(_))), Protocol::Closing { .. }) => Ok(()),
+            (result, _) => result,
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! The second half of a loop iteration: queues responses, sends them, and enforces the memory budget.
+
+use super::{
+    Clients,
+    connection::{Connection, Protocol},
+    mark_readable, mark_unsent,
+    native::refusal_for,
+    table::Table,
+};
+use bytes::Bytes;
+use iosdb_core::{ids::ConnectionId, interface::Input, message::ClientResponse, time::Time, wire::Encoded};
+use iosdb_gateway::Gateway;
+use iosdb_net::BATCH_MAX;
+use std::{collections::VecDeque, io};
+
+impl Clients {
+    /// Queues a response of the node for a native client.
+    pub(super) fn queue_response(
+        &mut self,
+        now: Time,
+        to: ConnectionId,
+        response: &ClientResponse,
+        inputs: &mut VecDeque<Input>,
+    ) {
+        let Some(connection @ Connection { protocol: Protocol::Native(_), .. }) = self.table.get_mut(to) else {
+            return;
+        };
+        let frame = match self.encoder.encode_for_one(response) {
+            Ok(frame) => frame,
+            Err(error) => {
+                if let Some(suppressed) = self.error_log.record(now) {
+                    tracing::error!(%error, suppressed, "a response of this member is too large to be sent");
+                }
+                let Some(refusal) = refusal_for(response, error) else { return };
+                return self.queue_response(now, to, &refusal, inputs);
+            }
+        };
+        let length = match frame {
+            Encoded::Piece(piece) => piece.len(),
+            Encoded::Chunks(chunks) => chunks.iter().map(Bytes::len).sum(),
+        };
+        if let Err(why) = Table::check_queue(connection, length) {
+            // Nobody would read the responses to its other requests.
+            inputs.retain(|input| !matches!(input, Input::Client { connection, .. } if *connection == to));
+            return self.close(now, to, why, inputs);
+        }
+        connection.pipe.push(frame);
+        connection.active_at = now;
+        mark_unsent(&mut self.unsent, to, connection);
+    }
+
+    /// Sends what the sockets take. Inputs for the node about backpressure and closed connections go to `inputs`.
+    pub(crate) fn flush(&mut self, now: Time, inputs: &mut VecDeque<Input>) {
+        for (id, why) in self.gateway.take_closed() {
+            let Some(connection) = self.table.get_mut(id) else { continue };
+            while queue_output(&mut self.gateway, id, connection) {}
+            self.close_gracefully(now, id, &why, inputs);
+        }
+        for id in self.gateway.take_unsent() {
+            let Some(connection) = self.table.get_mut(id) else { continue };
+            if connection.pipe.queued() == 0 {
+                queue_output(&mut self.gateway, id, connection);
+            }
+            mark_unsent(&mut self.unsent, id, connection);
+        }
+        let mut unsent = std::mem::take(&mut self.unsent);
+        for batch in unsent.chunks(BATCH_MAX) {
+            self.io_batch.send(batch.iter().map(|id| self.table.get(*id)?.pipe.piece()));
+            for (index, id) in batch.iter().enumerate() {
+                if let Err(why) = self.send(now, *id, self.io_batch.sent(index), inputs) {
+                    self.close(now, *id, &why, inputs);
+                }
+            }
+        }
+        unsent.clear();
+        self.unsent = unsent;
+        for id in self.table.over_budget(&self.gateway) {
+            self.close(now, id, "the memory for clients is used up, and it holds most", inputs);
+        }
+    }
+
+    /// Sends on one connection. `ahead` is the result of a batched write. The error says why to close the connection.
+    fn send(
+        &mut self,
+        now: Time,
+        id: ConnectionId,
+        mut ahead: Option<io::Result<usize>>,
+        inputs: &mut VecDeque<Input>,
+    ) -> Result<(), String> {
+        let Some(connection) = self.table.get_mut(id) else { return Ok(()) };
+        connection.is_unsent = false;
+        loop {
+            let queued = connection.pipe.queued();
+            connection.pipe.flush(ahead.take()).map_err(|error| error.to_string())?;
+            if connection.pipe.queued() < queued {
+                connection.active_at = now;
+            }
+            // The gateway produces more output only when the socket has taken everything.
+            if connection.pipe.queued() > 0 || !queue_output(&mut self.gateway, id, connection) {
+                break;
+            }
+        }
+        let (is_full, is_drained) = (connection.has_backpressure(), connection.pipe.queued() == 0);
+        match &mut connection.protocol {
+            Protocol::Native(native) => native.report_flow(id, is_full, inputs),
+            Protocol::Http { is_paused } => {
+                *is_paused = !self.gateway.takes_input(id);
+                // A call may wait for ever, and then nothing else would show that its client is gone.
+                if *is_paused && connection.pipe.has_ended() && self.gateway.has_call(id) {
+                    return Err("closed by the client".to_owned());
+                }
+            }
+            Protocol::Closing { .. } if is_drained && connection.is_at_eof => return Err("it is finished".to_owned()),
+            Protocol::Closing { is_shut_down } if is_drained && !*is_shut_down => {
+                *is_shut_down = true;
+                connection.pipe.shut_down().map_err(|error| error.to_string())?;
+            }
+            Protocol::Closing { .. } | Protocol::Unknown(_) => {}
+        }
+        mark_readable(&mut self.readable, id, connection);
+        if !matches!(connection.protocol, Protocol::Native(_)) {
+            self.table.schedule(id, &self.gateway);
+        }
+        Ok(self.table.charge(id)?)
+    }
+}
+
+/// Moves output of the gateway to its connection. Returns whether there was any.
+fn queue_output(gateway: &mut Gateway, id: ConnectionId, connection: &mut Connection) -> bool {
+    let Protocol::Http { .. } = connection.protocol else { return false };
+    let output = [gateway.take_output(id)];
+    connection.pipe.push_chunks(&output);
+    !output[0].is_empty()
+}

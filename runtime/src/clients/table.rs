@@ -1,0 +1,329 @@
+//! The table of client connections, with all limits on their number, time and memory. It covers every address and
+//! every protocol. The table decides which connection has to go, and [`Clients`](super::Clients) closes it.
+//!
+//! *Number.* At [`ClientLimits::connections`], a new connection replaces an idle one that is not native. If there is
+//! none, it is a *surplus* connection: it may ask for status, health and metrics, all else is refused as overloaded,
+//! and it is closed soon. So probes and operators are answered under any load.
+//!
+//! *Time.* A connection is *unidentified* until its first request, which must arrive within [`IDENTIFY_TIMEOUT`].
+//! Afterwards a native one may be silent for [`ClientLimits::idle`]. The gateway has the timeouts of HTTP.
+//!
+//! *Memory.* A client that does not read its responses gets backpressure, but responses to its earlier writes still
+//! arrive; at [`QUEUE_MAX`] its connection is closed. All connections together hold at most [`ClientLimits::memory`]
+//! after each loop iteration. Above that, those that hold most are closed.
+
+use super::{
+    connection::{Connection, Protocol},
+    deadlines::Deadlines,
+};
+use crate::metrics::{Counter, Registry};
+use iosdb_core::{
+    ids::ConnectionId,
+    message::{Filled, Refusals},
+    time::{Span, Time},
+};
+use iosdb_gateway::Gateway;
+use iosdb_net::{LogLimiter, Slab};
+use std::{
+    cmp::Reverse,
+    collections::{BinaryHeap, VecDeque},
+    io,
+    time::Duration,
+};
+
+/// Maximum number of connections above the limit. A further one replaces the oldest.
+pub(crate) const SURPLUS_MAX: usize = 64;
+/// A connection is evicted only after this much silence, so that it is not between two requests of a busy client.
+const EVICT_AFTER: Span = Span::secs(1);
+/// Pause between two searches for connections to evict. A search visits the whole table.
+const SEARCH_EVERY: Span = Span::millis(100);
+
+/// The time for the first request, and the lifetime of a surplus connection. A TLS handshake gets as much again.
+const IDENTIFY_TIMEOUT: Span = Span::secs(5);
+/// An HTTP client must take some of its pending output within this time.
+const SEND_TIMEOUT: Span = Span::secs(30);
+/// How long a client may take to close a connection after its last response.
+const CLOSE_TIMEOUT: Span = Span::secs(1);
+/// The system breaks a native connection if the client takes no data for this long, or answers no keepalive probe.
+const TCP_TIMEOUT: Duration = Duration::from_secs(120);
+/// Silence after which the system checks whether an HTTP client still exists.
+const HTTP_KEEPALIVE: Duration = Duration::from_secs(30);
+
+/// Maximum bytes of unsent responses for one native client. A single response may be longer.
+const QUEUE_MAX: usize = 8 << 20;
+/// Unidentified connections may together hold this fraction (one sixteenth) of the budget, so that a flood of garbage
+/// takes no memory from clients that are served.
+const UNIDENTIFIED_PART: usize = 16;
+
+/// Limits on the resources that clients use, at all addresses and in all protocols together.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ClientLimits {
+    /// Maximum number of connections at the same time.
+    pub connections: usize,
+    /// Maximum bytes held for all connections together: incomplete requests, and unsent answers.
+    pub memory: usize,
+    /// A native connection without requests and answers for this long is closed; zero means never.
+    pub idle: Span,
+}
+
+impl Default for ClientLimits {
+    fn default() -> Self {
+        Self { connections: 16_384, memory: 1 << 30, idle: Span::secs(3600) }
+    }
+}
+
+impl ClientLimits {
+    /// The most memory, in bytes, that native connections cost a node: `idle` silent ones, `unidentified` that never
+    /// complete a request, and `not_reading` ones that do not read their responses.
+    pub fn cost(&self, idle: usize, unidentified: usize, not_reading: usize) -> usize {
+        // The budget does not count a connection's own record, nor the buffers that it keeps for the next request.
+        const CONNECTION_BYTES: usize = 16 << 10;
+        const RESPONSE_MAX: usize = 2 << 20;
+        const ITERATION_BYTES: usize = 32 << 20;
+        let requests = if unidentified > 0 { self.memory / UNIDENTIFIED_PART } else { 0 };
+        let responses = (not_reading * (QUEUE_MAX + RESPONSE_MAX)).min(self.memory);
+        (idle + unidentified + not_reading) * CONNECTION_BYTES + requests + responses + ITERATION_BYTES
+    }
+
+    /// Maximum bytes of one reply of the gateway.
+    pub(crate) fn reply_max(&self) -> usize {
+        (self.memory / 4).min(iosdb_gateway::Limits::default().reply)
+    }
+}
+
+/// Why a connection has to be closed, for the log.
+pub(super) type Reason = &'static str;
+
+pub(super) struct Table {
+    limits: ClientLimits,
+    connections: Slab<Connection>,
+    /// The surplus connections, oldest first.
+    surplus: VecDeque<ConnectionId>,
+    /// The result of the last search for connections to evict, longest silent last.
+    evictable: Vec<Reverse<(Time, ConnectionId)>>,
+    next_search: Time,
+    /// When to look at each connection next. For a native one this may be before its timeout, which each request moves.
+    deadlines: Deadlines,
+    /// The sums of [`Connection::charged`].
+    memory: usize,
+    unidentified_memory: usize,
+    refusals: Refusals,
+    refusal_log: LogLimiter,
+    evicted: Counter,
+    eviction_log: LogLimiter,
+}
+
+impl Table {
+    pub(super) fn new(limits: ClientLimits, metrics: &Registry) -> Self {
+        let help = "Idle HTTP and gRPC connections, and silent ones, that were closed to admit new connections";
+        Self {
+            limits,
+            connections: Slab::default(),
+            surplus: VecDeque::new(),
+            evictable: Vec::new(),
+            next_search: Time::ZERO,
+            deadlines: Deadlines::default(),
+            memory: 0,
+            unidentified_memory: 0,
+            refusals: Refusals::default(),
+            refusal_log: LogLimiter::default(),
+            evicted: metrics.counter("ios_client_connections_evicted_total", help),
+            eviction_log: LogLimiter::default(),
+        }
+    }
+
+    pub(super) fn get(&self, id: ConnectionId) -> Option<&Connection> {
+        self.connections.get(id.0)
+    }
+
+    pub(super) fn get_mut(&mut self, id: ConnectionId) -> Option<&mut Connection> {
+        self.connections.get_mut(id.0)
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (ConnectionId, &Connection)> {
+        self.connections.iter().map(|(key, connection)| (ConnectionId(key), connection))
+    }
+
+    pub(super) fn connections(&self) -> Filled {
+        Filled { used: self.connections.len() as u64, limit: self.limits.connections as u64 }
+    }
+
+    pub(super) fn memory(&self, gateway: &Gateway) -> Filled {
+        Filled { used: (self.memory + gateway.memory()) as u64, limit: self.limits.memory as u64 }
+    }
+
+    /// The refusals since the start.
+    pub(super) fn refusals(&self) -> Refusals {
+        self.refusals
+    }
+
+    // ---- The number of connections.
+
+    /// The connection to close before another one is inserted.
+    pub(super) fn make_room(&mut self, now: Time, gateway: &Gateway) -> Option<(ConnectionId, Reason)> {
+        if self.has_room() {
+            return None;
+        }
+        let Some(id) = self.longest_idle(now, gateway) else {
+            let oldest = self.surplus.front().filter(|_| self.surplus.len() == SURPLUS_MAX)?;
+            return Some((*oldest, "it is the oldest connection above the limit"));
+        };
+        self.evicted.inc();
+        if let Some(suppressed) = self.eviction_log.record(now) {
+            let limit = self.limits.connections;
+            tracing::warn!(limit, suppressed, "too many client connections; closed the one that was idle for longest");
+        }
+        Some((id, "it was idle for longest, and others need room"))
+    }
+
+    fn has_room(&self) -> bool {
+        self.connections.len() - self.surplus.len() < self.limits.connections
+    }
+
+    /// A native connection is never evicted: it may be silent while it waits for a watch or a lock.
+    fn longest_idle(&mut self, now: Time, gateway: &Gateway) -> Option<ConnectionId> {
+        let is_idle = |id, connection: &Connection| {
+            !matches!(connection.protocol, Protocol::Native(_))
+                && !connection.is_surplus
+                && connection.active_at + EVICT_AFTER <= now
+                && !gateway.is_busy(id)
+        };
+        if self.evictable.is_empty() && self.next_search <= now {
+            let idle = self.iter().filter(|(id, connection)| is_idle(*id, connection));
+            self.evictable = idle.map(|(id, connection)| Reverse((connection.active_at, id))).collect();
+            self.evictable.sort_unstable();
+            self.next_search = now + SEARCH_EVERY;
+        }
+        let mut candidates = std::iter::from_fn(|| self.evictable.pop()).map(|Reverse((_, id))| id);
+        candidates.find(|id| self.connections.get(id.0).is_some_and(|connection| is_idle(*id, connection)))
+    }
+
+    /// The id that [`Table::insert`] gives next.
+    pub(super) fn next_id(&self) -> ConnectionId {
+        ConnectionId(self.connections.next_key())
+    }
+
+    /// Adds a new connection, after [`Table::make_room`].
+    pub(super) fn insert(&mut self, now: Time, mut connection: Connection) {
+        let id = self.next_id();
+        connection.identify_by = now + IDENTIFY_TIMEOUT.times(if connection.pipe.tls().is_some() { 2 } else { 1 });
+        connection.is_surplus = !self.has_room();
+        if connection.is_surplus {
+            self.surplus.push_back(id);
+            self.refusals.connections += 1;
+            if let Some(suppressed) = self.refusal_log.record(now) {
+                let (address, limit) = (connection.address, self.limits.connections);
+                tracing::warn!(%address, limit, suppressed, "too many client connections; refused one");
+            }
+        }
+        self.deadlines.set(id, Some(connection.identify_by));
+        self.connections.insert(connection);
+    }
+
+    /// Makes a surplus connection an ordinary one if there is room now. Returns whether it did.
+    pub(super) fn promote(&mut self, id: ConnectionId) -> bool {
+        let may_promote = !self.surplus.is_empty() && self.has_room();
+        let Some(connection) = self.get_mut(id).filter(|it| may_promote && it.is_surplus) else { return false };
+        connection.is_surplus = false;
+        self.surplus.retain(|other| *other != id);
+        true
+    }
+
+    pub(super) fn remove(&mut self, id: ConnectionId) -> Option<Connection> {
+        let connection = self.connections.remove(id.0)?;
+        self.memory -= connection.charged.0;
+        self.unidentified_memory -= connection.charged.1;
+        self.deadlines.set(id, None);
+        if connection.is_surplus {
+            self.surplus.retain(|other| *other != id);
+        }
+        Some(connection)
+    }
+
+    // ---- Timeouts.
+
+    /// Sets the timeouts of a connection that has just been identified.
+    pub(super) fn identified(&mut self, id: ConnectionId, gateway: &Gateway) -> io::Result<()> {
+        self.schedule(id, gateway);
+        match self.get(id) {
+            Some(Connection { pipe, protocol: Protocol::Native(_), .. }) => {
+                // The intervals differ, so that clients which connected together are not probed at the same time.
+                pipe.watch(Duration::from_secs(60 + id.0 % 50))?;
+                pipe.give_up_after(TCP_TIMEOUT)
+            }
+            Some(connection) => connection.pipe.watch(HTTP_KEEPALIVE),
+            None => Ok(()),
+        }
+    }
+
+    /// Updates the deadline of a connection.
+    pub(super) fn schedule(&mut self, id: ConnectionId, gateway: &Gateway) {
+        self.deadlines.set(id, self.timeout(id, gateway).map(|(at, _)| at));
+    }
+
+    /// When a connection times out if nothing happens.
+    pub(super) fn timeout(&self, id: ConnectionId, gateway: &Gateway) -> Option<(Time, Reason)> {
+        let (connection, idle) = (self.get(id)?, self.limits.idle);
+        let after = |timeout, reason| Some((connection.active_at + timeout, reason));
+        match connection.protocol {
+            _ if !connection.is_identified() => Some((connection.identify_by, "it sent no complete request in time")),
+            Protocol::Native(_) if idle == Span::ZERO => None,
+            Protocol::Native(_) => after(idle, "it was idle for too long"),
+            _ if connection.pipe.queued() > 0 => after(SEND_TIMEOUT, "it does not read its responses"),
+            Protocol::Closing { .. } => after(CLOSE_TIMEOUT, "its last response is sent"),
+            _ => gateway.deadline_of(id).map(|at| (at, "it was idle, or its request took too long")),
+        }
+    }
+
+    /// The earliest deadline.
+    pub(super) fn deadline(&self) -> Option<Time> {
+        self.deadlines.first()
+    }
+
+    /// A connection whose deadline has passed. It is returned until it is scheduled again or removed.
+    pub(super) fn due(&self, now: Time) -> Option<ConnectionId> {
+        self.deadlines.due(now)
+    }
+
+    // ---- Memory.
+
+    /// Checks that a native connection has room for a response of `length` bytes.
+    pub(super) fn check_queue(connection: &Connection, length: usize) -> Result<(), Reason> {
+        let queued = connection.pipe.queued();
+        if queued > 0 && queued + length > QUEUE_MAX { Err("it does not read its responses") } else { Ok(()) }
+    }
+
+    /// Records the bytes that a connection holds now.
+    pub(super) fn charge(&mut self, id: ConnectionId) -> Result<(), Reason> {
+        let Some(connection) = self.connections.get_mut(id.0) else { return Ok(()) };
+        let bytes = connection.memory();
+        let unidentified = if connection.is_identified() { 0 } else { bytes };
+        let before = std::mem::replace(&mut connection.charged, (bytes, unidentified));
+        self.memory = self.memory - before.0 + bytes;
+        self.unidentified_memory = self.unidentified_memory - before.1 + unidentified;
+        if unidentified > before.1 && self.unidentified_memory > self.limits.memory / UNIDENTIFIED_PART {
+            return Err("connections without a complete request hold too much memory together");
+        }
+        Ok(())
+    }
+
+    /// The connections to close so that the others fit into the memory budget.
+    pub(super) fn over_budget(&mut self, gateway: &Gateway) -> Vec<ConnectionId> {
+        let mut excess = (self.memory + gateway.memory()).saturating_sub(self.limits.memory);
+        if excess == 0 {
+            return Vec::new();
+        }
+        let in_gateway = gateway.memory_by_connection();
+        let held = self.iter().map(|(id, it)| (it.charged.0 + in_gateway.get(&id).unwrap_or(&0), id));
+        let mut held: BinaryHeap<_> = held.filter(|(bytes, _)| *bytes > 0).collect();
+        let mut largest = Vec::new();
+        while excess > 0
+            && let Some((bytes, id)) = held.pop()
+        {
+            excess = excess.saturating_sub(bytes);
+            largest.push(id);
+        }
+        self.refusals.out_of_memory += largest.len() as u64;
+        largest
+    }
+}

@@ -1,0 +1,230 @@
+//! Tests of the client side over loopback. The test plays the event loop, with simulated time.
+
+mod http;
+mod native;
+mod protocols;
+
+use super::*;
+use crate::seam::{Diagnostics, MemberStatus};
+use bytes::Bytes;
+use iosdb_core::{
+    histogram::Latencies,
+    ids::{ClusterId, Incarnation, Index, NodeId, Revision, View},
+    message::{Body, ClientRequest, Filled, Host, Report, Role, Status, Storage},
+    time::Span,
+    wire::{FrameReader, Framed, SmallPayloads},
+};
+use iosdb_gateway::{Limits, Version};
+use mio::{Events, Poll};
+use std::{
+    collections::BTreeMap,
+    io::{Read, Write},
+    net::{SocketAddr, TcpStream},
+    time::Duration,
+};
+
+/// Polls before a test fails. Each waits at most ten milliseconds.
+const POLLS_MAX: usize = 500;
+
+/// The client side of a follower.
+struct Side {
+    poll: Poll,
+    clients: Clients,
+    metrics: Registry,
+    address: SocketAddr,
+    now: Time,
+    inputs: VecDeque<Input>,
+    status: Status,
+    lag: Option<u64>,
+    storage: Storage,
+}
+
+fn status() -> Status {
+    Status {
+        node: NodeId(1),
+        incarnation: Incarnation(2),
+        cluster: Some(ClusterId(7)),
+        role: Role::Follower,
+        view: View { round: 3, node: NodeId(0) },
+        leader: Some(NodeId(0)),
+        members: vec![NodeId(0), NodeId(1)],
+        reachable: vec![NodeId(0), NodeId(1)],
+        commit_index: Index(10),
+        applied: Index(9),
+        last: Index(11),
+        revision: Revision(8),
+        state_hash: 1,
+        sessions: 2,
+        log_time: Time(5),
+        unknown: 0,
+        log_incomplete: false,
+    }
+}
+
+fn frame<M: Framed>(message: &M) -> Vec<u8> {
+    Encoder::default().encode(message).unwrap().concat()
+}
+
+/// Whether the other end has closed a socket.
+fn is_closed(socket: &mut TcpStream) -> bool {
+    socket.set_read_timeout(Some(Duration::from_millis(1))).unwrap();
+    loop {
+        match socket.read(&mut [0; 1024]) {
+            Ok(0) => return true,
+            Ok(_) => {}
+            Err(error) => return error.kind() == io::ErrorKind::ConnectionReset,
+        }
+    }
+}
+
+/// The native responses that have arrived on a socket.
+fn responses(socket: &mut TcpStream) -> Vec<ClientResponse> {
+    socket.set_read_timeout(Some(Duration::from_millis(1))).unwrap();
+    let (mut reader, mut responses) = (FrameReader::default(), Vec::new());
+    let mut scratch = [0; 1024];
+    while let Ok(read @ 1..) = socket.read(&mut scratch) {
+        let mut bytes = &scratch[..read];
+        responses.extend(std::iter::from_fn(|| reader.read(&mut bytes, &mut SmallPayloads::default()).unwrap()));
+    }
+    responses
+}
+
+impl Side {
+    fn new(connections: usize) -> Self {
+        Self::with(ClientLimits { connections, memory: 1 << 30, idle: Span::ZERO })
+    }
+
+    fn with(limits: ClientLimits) -> Self {
+        let metrics = Registry::default();
+        let router = Router::new(false, Version::default(), &metrics);
+        let mut side = Self {
+            poll: Poll::new().unwrap(),
+            clients: Clients::new(limits, Gateway::new("http", Limits::default(), 1), router, &metrics),
+            metrics,
+            address: ([0; 4], 0).into(),
+            now: Time(1),
+            inputs: VecDeque::new(),
+            status: status(),
+            lag: Some(0),
+            storage: Storage::Writable,
+        };
+        side.clients.open();
+        side.listen(Scope::Full);
+        side
+    }
+
+    /// Adds a listener. Further connections go to it.
+    fn listen(&mut self, scope: Scope) {
+        let listener = Listener::bind("127.0.0.1:0", "clients").unwrap().listen(None).unwrap();
+        self.address = listener.address().unwrap();
+        self.clients.listen(listener, scope, self.poll.registry()).unwrap();
+    }
+
+    fn connect(&self) -> TcpStream {
+        let socket = TcpStream::connect(self.address).unwrap();
+        socket.set_nodelay(true).unwrap();
+        socket
+    }
+
+    fn count(&self) -> usize {
+        self.clients.usage().connections.used as usize
+    }
+
+    fn turn(&mut self) {
+        let mut events = Events::with_capacity(1024);
+        self.poll.poll(&mut events, Some(Duration::from_millis(10))).unwrap();
+        events.iter().for_each(|event| self.clients.ready(Source::of(event.token()), event));
+        self.clients.receive(self.now, self.poll.registry(), &mut self.inputs);
+        while let Some(detail) = self.clients.needs_status(self.now) {
+            let member = MemberStatus {
+                status: self.status.clone(),
+                oldest: Revision(1),
+                usage: Default::default(),
+                storage: Default::default(),
+                unix_ns: 0,
+            };
+            let diagnostics = (detail == Detail::Diagnostics).then(|| Box::new(self.diagnostics()));
+            self.clients.serve(self.now, NodeStatus { member, diagnostics }, &mut self.inputs);
+        }
+        self.clients.flush(self.now, &mut self.inputs);
+    }
+
+    fn diagnostics(&self) -> Diagnostics {
+        let mut latencies = Latencies::default();
+        latencies.reads.record(Span::micros(1500));
+        let ClientUsage { connections, memory, refusals, .. } = self.clients.usage();
+        let report = Report {
+            status: self.status.clone(),
+            client_addresses: BTreeMap::new(),
+            queued: Filled { used: 6, limit: 10 },
+            kept: Filled { used: 7, limit: 100 },
+            launches: BTreeMap::new(),
+            kept_bytes: Filled::default(),
+            lag: self.lag,
+            usage: Default::default(),
+            host: Host {
+                clients: connections,
+                client_memory: memory,
+                storage: self.storage.clone(),
+                ..Host::default()
+            },
+        };
+        Diagnostics { report, latencies, refusals }
+    }
+
+    fn turns(&mut self, count: usize) {
+        (0..count).for_each(|_| self.turn());
+    }
+
+    #[track_caller]
+    fn turn_until(&mut self, mut done: impl FnMut(&mut Self) -> bool) {
+        for _ in 0..POLLS_MAX {
+            if done(self) {
+                return;
+            }
+            self.turn();
+        }
+        panic!("it did not happen; inputs: {:?}", self.inputs);
+    }
+
+    /// Sends a native request, and returns the connection's id.
+    fn identify(&mut self, socket: &mut TcpStream) -> ConnectionId {
+        socket.write_all(&frame(&ClientRequest::new(1, Body::Hello))).unwrap();
+        self.turn_until(|side| !side.inputs.is_empty());
+        match self.inputs.pop_front() {
+            Some(Input::Client { connection, request: ClientRequest { tag: 1, body: Body::Hello, .. } }) => connection,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Queues a native response with a payload of this length.
+    fn reply(&mut self, to: ConnectionId, bytes: usize) {
+        let response = ClientResponse::Read { tag: 1, revision: Revision(1), payload: Bytes::from(vec![7; bytes]) };
+        self.clients.reply(self.now, to, response, &mut self.inputs);
+    }
+
+    /// Reads until the connection is closed.
+    #[track_caller]
+    fn read_to_end(&mut self, socket: &mut TcpStream) -> String {
+        socket.set_nonblocking(true).unwrap();
+        let mut received = Vec::new();
+        self.turn_until(|_| match socket.read_to_end(&mut received) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => false,
+            result => result.map(|_| true).unwrap(),
+        });
+        String::from_utf8_lossy(&received).into_owned()
+    }
+
+    /// Sends these bytes on a new connection, and returns the whole response.
+    fn ask(&mut self, bytes: impl AsRef<[u8]>) -> String {
+        let mut socket = self.connect();
+        socket.write_all(bytes.as_ref()).unwrap();
+        self.read_to_end(&mut socket)
+    }
+
+    fn get(&mut self, path: &str) -> (u16, String) {
+        let response = self.ask(format!("GET {path} HTTP/1.0\r\n\r\n"));
+        let (head, body) = response.split_once("\r\n\r\n").unwrap();
+        (head[9..12].parse().unwrap(), body.to_owned())
+    }
+}

@@ -1,0 +1,119 @@
+//! Answers the HTTP requests that the gateway does not serve itself, whether they came by HTTP/1.1 or HTTP/2.
+
+use super::{
+    command::{self, Form},
+    pages::{self, Route},
+    response::Response,
+};
+use crate::{
+    metrics::{Counter, Family, Gauge, Registry},
+    seam::Diagnostics,
+};
+use http::Uri;
+use iosdb_core::{
+    client::Ask,
+    message::ReadMode,
+    service::Access,
+    time::{Span, Time},
+};
+use iosdb_gateway::{Gateway, HttpRequest, HttpRequestId, Version};
+use std::{collections::BTreeMap, sync::atomic::Ordering};
+
+/// Time after which a command without a response is reported as having an unknown outcome.
+const COMMAND_TIMEOUT: Span = Span::secs(5);
+
+pub(crate) struct Router {
+    /// At a follower, reads become participant reads, which cost the leader less.
+    participant_read: bool,
+    version: Version,
+    /// The form of the response to each command that has no outcome yet.
+    commands: BTreeMap<HttpRequestId, Form>,
+    /// Requests that wait for [`Router::render_pages`].
+    pages: Vec<(HttpRequestId, Uri)>,
+    metrics: Registry,
+    connections: Gauge,
+    watches: Gauge,
+    responses: Family<[(&'static str, u16); 1], Counter>,
+    reload_failures: Counter,
+}
+
+impl Router {
+    /// `version` is the version of etcd that `/version` reports.
+    pub(crate) fn new(participant_read: bool, version: Version, metrics: &Registry) -> Self {
+        Self {
+            participant_read,
+            version,
+            commands: BTreeMap::new(),
+            pages: Vec::new(),
+            metrics: metrics.clone(),
+            connections: metrics.gauge("ios_http_connections", "Client connections that speak HTTP or gRPC"),
+            watches: metrics.gauge("ios_etcd_watches", "Open watches of etcd clients"),
+            responses: metrics.declare("ios_http_responses_total", "HTTP responses by status", Family::default()),
+            reload_failures: metrics.counter(
+                "ios_tls_reload_failures_total",
+                "Grows each second while the TLS files are changed and unusable. The old ones stay in use",
+            ),
+        }
+    }
+
+    /// Takes the new requests and outcomes of the gateway. `follows` says whether another member leads.
+    pub(crate) fn route(&mut self, now: Time, gateway: &mut Gateway, follows: bool) {
+        for (id, outcome) in gateway.take_outcomes() {
+            if let Some(form) = self.commands.remove(&id) {
+                gateway.respond_to(id, command::answer(&outcome, &form).into_http());
+            }
+        }
+        for HttpRequest { id, scope, request } in gateway.take_requests() {
+            match pages::route(&request, scope, gateway.names(), self.version) {
+                Route::Respond(response) => gateway.respond_to(id, response.into_http()),
+                Route::Render => self.pages.push((id, request.uri().clone())),
+                Route::Execute(command) => {
+                    let ask = match command.access {
+                        Access::Read if follows && self.participant_read => Ask::Read(ReadMode::Participant),
+                        access => access.into(),
+                    };
+                    self.commands.insert(id, command.form);
+                    gateway.execute(now, id, ask, command.payload, now + COMMAND_TIMEOUT);
+                }
+            }
+        }
+    }
+
+    /// Answers the new requests while the member is starting.
+    pub(crate) fn route_without_node(&self, gateway: &mut Gateway) {
+        for HttpRequest { id, request, .. } in gateway.take_requests() {
+            gateway.respond_to(id, pages::while_opening(&request, self.version).into_http());
+        }
+    }
+
+    /// Whether requests wait for [`Router::render_pages`].
+    pub(crate) fn needs_diagnostics(&self) -> bool {
+        !self.pages.is_empty()
+    }
+
+    /// Answers the requests for health and metrics. `reload_failures` counts those of the certificates.
+    pub(crate) fn render_pages(&mut self, gateway: &mut Gateway, diagnostics: &Diagnostics, reload_failures: u64) {
+        if self.pages.iter().any(|(_, uri)| uri.path() == "/metrics") {
+            // The gateway and the certificates count these by themselves.
+            self.connections.set(gateway.connections() as u64);
+            self.watches.set(gateway.watches() as u64);
+            for (code, count) in gateway.responses() {
+                self.responses.get_or_create(&[("code", *code)]).inner().store(*count, Ordering::Relaxed);
+            }
+            self.reload_failures.inner().store(reload_failures, Ordering::Relaxed);
+        }
+        for (id, uri) in self.pages.drain(..) {
+            gateway.respond_to(id, pages::render(&uri, diagnostics, &self.metrics).into_http());
+        }
+    }
+
+    /// The node has stopped: answers all requests that wait for it.
+    pub(crate) fn stop(&mut self, gateway: &mut Gateway) {
+        for id in std::mem::take(&mut self.commands).into_keys() {
+            gateway.respond_to(id, Response::text(504, "outcome unknown: this member is stopping").into_http());
+        }
+        for (id, _) in self.pages.drain(..) {
+            gateway.respond_to(id, Response::text(503, "not ready: this member is stopping").into_http());
+        }
+    }
+}

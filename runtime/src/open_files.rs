@@ -1,0 +1,69 @@
+//! The limit of open files, and how many client connections fit into it.
+
+use crate::clients::{ClientLimits, SURPLUS_MAX};
+
+/// Open files reserved for the data directory, links to peers, and tools that inspect the process.
+const RESERVED: usize = 256;
+
+/// Open files that the member needs if all permitted connections exist.
+pub(crate) fn needed(limits: ClientLimits) -> u64 {
+    (limits.connections + SURPLUS_MAX + RESERVED) as u64
+}
+
+/// Raises the limit of open files to what these clients need, as far as the system allows. If that is not enough, fewer
+/// clients are accepted, so that peers, disk and operators keep their share.
+pub(crate) fn fit(limits: ClientLimits) -> ClientLimits {
+    let open_files = raise_file_limit(needed(limits));
+    let connections = open_files.map_or(limits.connections, |open_files| connections_within(limits, open_files));
+    if connections < limits.connections {
+        tracing::warn!(
+            open_files,
+            clients_max = limits.connections,
+            connections,
+            "the system allows fewer open files than clients_max needs, so fewer clients are accepted; raise the hard \
+             limit (ulimit -Hn, or LimitNOFILE= of systemd), or lower clients_max"
+        );
+    }
+    ClientLimits { connections, ..limits }
+}
+
+/// Raises the soft limit of open files to `wanted`, or as far as the system allows. Returns the resulting limit, or
+/// `None` if there is none.
+pub fn raise_file_limit(wanted: u64) -> Option<u64> {
+    use rustix::process::{Resource, getrlimit, setrlimit};
+    let mut limit = getrlimit(Resource::Nofile);
+    let before = limit.current?;
+    if before >= wanted || limit.maximum == Some(before) {
+        return Some(before);
+    }
+    let raised = limit.maximum.map_or(wanted, |maximum| maximum.min(wanted));
+    limit.current = Some(raised);
+    match setrlimit(Resource::Nofile, limit) {
+        Ok(()) => {
+            tracing::info!(from = before, to = raised, "raised the limit of open files");
+            Some(raised)
+        }
+        Err(error) => {
+            tracing::warn!(wanted, %error, "cannot raise the limit of open files");
+            Some(before)
+        }
+    }
+}
+
+fn connections_within(limits: ClientLimits, open_files: u64) -> usize {
+    let missing = usize::try_from(needed(limits).saturating_sub(open_files)).unwrap_or(usize::MAX);
+    // At least one, so that an operator can ask what is wrong.
+    limits.connections.saturating_sub(missing).max(1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clients_get_the_files_that_are_not_reserved() {
+        let limits = ClientLimits { connections: 10_000, ..ClientLimits::default() };
+        assert_eq!(needed(limits), 10_320);
+        assert_eq!([20_000, 10_319, 100].map(|files| connections_within(limits, files)), [10_000, 9_999, 1]);
+    }
+}

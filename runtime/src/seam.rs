@@ -1,0 +1,55 @@
+//! The values that pass between the event loop and the client side, which has the connections and their protocols.
+//!
+//! ```text
+//! client side --> Input::{Client, Flow, Gone}, ClientUsage --> event loop
+//! client side <-- Output::{Reply, Close}, NodeStatus       <-- event loop
+//! ```
+//! Neither side borrows from the other, so the client side can run on another thread or in a simulator. A status must
+//! be at least as recent as the replies that were delivered before it.
+
+use iosdb_core::{
+    histogram::Latencies,
+    interface::{Input, Output},
+    message::{Certificate, Filled, Refusals, Report},
+};
+pub(crate) use iosdb_gateway::MemberStatus;
+
+/// The state of the node at one moment.
+#[derive(Clone, Debug)]
+pub(crate) struct NodeStatus {
+    pub(crate) member: MemberStatus,
+    /// Present if the client side has asked for [`Detail::Diagnostics`].
+    pub(crate) diagnostics: Option<Box<Diagnostics>>,
+}
+
+/// How much of the status the client side needs. Diagnostics are too expensive for every request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Detail {
+    Basic,
+    Diagnostics,
+}
+
+/// The facts behind health checks and metrics.
+#[derive(Clone, Debug)]
+pub(crate) struct Diagnostics {
+    pub(crate) report: Report,
+    pub(crate) latencies: Latencies,
+    /// The refusals since the start.
+    pub(crate) refusals: Refusals,
+}
+
+/// The part of a member's report that only the client side knows.
+#[derive(Clone, Debug)]
+pub(crate) struct ClientUsage {
+    pub(crate) connections: Filled,
+    /// Bytes of incomplete requests and unsent responses.
+    pub(crate) memory: Filled,
+    /// The refusals at the limits of the client side, since the start.
+    pub(crate) refusals: Refusals,
+    pub(crate) certificate: Option<Certificate>,
+}
+
+const _: () = {
+    const fn crosses_threads<T: Send + 'static>() {}
+    crosses_threads::<(Input, ClientUsage, Output, NodeStatus)>();
+};

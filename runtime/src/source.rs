@@ -1,0 +1,55 @@
+//! The sources of events in a member's poll, and their tokens.
+
+use iosdb_core::ids::ConnectionId;
+use mio::Token;
+
+/// What a poll token stands for. Connections are numbered by slab keys, which are never reused.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Source {
+    /// Another thread woke the poll.
+    Waker,
+    Timer,
+    PeerListener,
+    /// Any of the addresses for clients.
+    ClientListener,
+    Peer(u64),
+    Client(ConnectionId),
+}
+
+impl Source {
+    pub(crate) fn token(self) -> Token {
+        Token(match self {
+            Source::Waker => 0,
+            Source::Timer => 1,
+            Source::PeerListener => 2,
+            Source::ClientListener => 3,
+            Source::Peer(number) => 4 + 2 * number as usize,
+            Source::Client(ConnectionId(number)) => 5 + 2 * number as usize,
+        })
+    }
+
+    pub(crate) fn of(token: Token) -> Self {
+        match token.0 as u64 {
+            0 => Source::Waker,
+            1 => Source::Timer,
+            2 => Source::PeerListener,
+            3 => Source::ClientListener,
+            even if even % 2 == 0 => Source::Peer((even - 4) / 2),
+            odd => Source::Client(ConnectionId((odd - 5) / 2)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tokens_and_sources_are_inverse() {
+        let connections = [0, 1, 2, 1 << 40].map(|number| [Source::Peer(number), Source::Client(ConnectionId(number))]);
+        let others = [Source::Waker, Source::Timer, Source::PeerListener, Source::ClientListener];
+        for source in others.into_iter().chain(connections.concat()) {
+            assert_eq!(Source::of(source.token()), source);
+        }
+    }
+}
