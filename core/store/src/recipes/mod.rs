@@ -2,9 +2,10 @@
 //!
 //! A recipe processes one [`RecipeInput`] at a time and returns [`RecipeOutput`]s, like a [`Client`](iosdb_core::client::Client). It has no
 //! clock, no connection and no session: a driver submits its requests to a client and opens its watches there. So the
-//! simulator, the Rust client and `ios lock` run the same code.
+//! simulator, the Rust client, `ios lock` and the gateway for etcd run the same code.
 //!
 //! - [`Claim`] obtains and keeps a lease. With a [`Target`] it also takes part in a lock, an election or a semaphore.
+//! - [`Contender`] takes part in a lock or an election with a lease that somebody else keeps, as etcd does.
 //! - [`Observer`] reports the leader of an election, and its changes.
 //!
 //! A queue needs no recipe: [`Operation::PutSequential`] appends an item, and [`Operation::Delete`] of the prefix with
@@ -18,12 +19,14 @@
 //! moment. A process that is paused learns nothing, so only a write with the [`Fence`] is safe in all cases.
 
 mod claim;
+mod contender;
 mod lease;
 mod observer;
 mod waiter;
 mod requests;
 
 pub use claim::{Claim, ClaimOptions, End, Holding};
+pub use contender::{Contender, ContenderState};
 pub use observer::{Leader, Observer};
 pub use waiter::{Fence, PERMITS_MAX, Target};
 

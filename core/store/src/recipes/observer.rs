@@ -32,8 +32,12 @@ impl Leader {
         if pair.marks.lease == LeaseId::NONE {
             return Err(name_in_use(name, pair.key));
         }
+        Ok(Self::unchecked(pair))
+    }
+
+    fn unchecked(pair: &Pair<'_>) -> Self {
         let fence = Fence { key: Bytes::copy_from_slice(pair.key), token: pair.marks.created };
-        Ok(Self { fence, value: Bytes::copy_from_slice(pair.value) })
+        Self { fence, value: Bytes::copy_from_slice(pair.value) }
     }
 }
 
@@ -41,6 +45,8 @@ impl Leader {
 #[derive(Clone, Debug)]
 pub struct Observer {
     prefix: Vec<u8>,
+    /// Even a key without a lease can be the leader.
+    accepts_any_key: bool,
     requests: Requests,
     watcher: Watcher,
     /// The last report. `None` before the first one, `Some(None)` if there was no leader.
@@ -58,7 +64,19 @@ enum Stage {
 impl Observer {
     pub fn new(name: &[u8]) -> Self {
         let (requests, watcher) = (Requests::new(0), Watcher::default());
-        Self { prefix: [name, b"/"].concat(), requests, watcher, reported: None, stage: Stage::Read }
+        Self {
+            prefix: [name, b"/"].concat(),
+            accepts_any_key: false,
+            requests,
+            watcher,
+            reported: None,
+            stage: Stage::Read,
+        }
+    }
+
+    /// As in etcd, the oldest key is the leader even if it has no lease.
+    pub fn of_any_key(name: &[u8]) -> Self {
+        Self { accepts_any_key: true, ..Self::new(name) }
     }
 
     fn end(&mut self, turn: &mut Turn, end: End) {
@@ -74,7 +92,9 @@ impl Observer {
             Answer::Failed { .. } => return,
             Answer::Done(revision, crate::Outcome::Found(found)) => {
                 let name = &self.prefix[..self.prefix.len() - 1];
-                match found.first().map(|pair| Leader::of(name, &pair)).transpose() {
+                let leader =
+                    |pair| if self.accepts_any_key { Ok(Leader::unchecked(&pair)) } else { Leader::of(name, &pair) };
+                match found.first().map(leader).transpose() {
                     Ok(leader) => return self.read(turn, leader, revision.next()),
                     Err(why) => why,
                 }

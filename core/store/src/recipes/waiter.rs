@@ -65,7 +65,7 @@ impl Target {
         Self { permits, ..Self::lock(name) }
     }
 
-    fn key(&self, lease: LeaseId) -> Vec<u8> {
+    pub(super) fn key(&self, lease: LeaseId) -> Vec<u8> {
         let permits = if self.permits == 1 { String::new() } else { format!("{OF}{}", self.permits) };
         [&self.name[..], format!("/{lease}{permits}").as_bytes()].concat()
     }
@@ -125,6 +125,10 @@ pub(super) struct Waiter {
     watched: Vec<Bytes>,
     /// A key ahead had another number of permits.
     is_disputed: bool,
+    /// An attempt to put the key may have taken effect.
+    has_unknown_entry: bool,
+    /// See [`super::contender`].
+    has_rules_of_etcd: bool,
 }
 
 /// The participant's key, which existed when the queue was last read.
@@ -169,7 +173,37 @@ impl Waiter {
     pub fn new(target: Target) -> Self {
         let pending = (Task::Enter, Bytes::new());
         let (requests, watcher) = (Requests::new(1), Watcher::default());
-        Self { target, lease: None, requests, pending, own: None, watcher, watched: Vec::new(), is_disputed: false }
+        Self {
+            target,
+            lease: None,
+            requests,
+            pending,
+            own: None,
+            watcher,
+            watched: Vec::new(),
+            is_disputed: false,
+            has_unknown_entry: false,
+            has_rules_of_etcd: false,
+        }
+    }
+
+    pub fn with_rules_of_etcd(target: Target) -> Self {
+        Self { has_rules_of_etcd: true, ..Self::new(target) }
+    }
+
+    /// The own key, whether or not its turn has come.
+    pub fn own_key(&self) -> Option<&Fence> {
+        self.own.as_ref().map(|own| &own.fence)
+    }
+
+    /// Whether its key exists, or an outcome has left that open.
+    pub fn may_have_key(&self) -> bool {
+        self.own.is_some() || self.has_unknown_entry
+    }
+
+    /// Whether it has nothing to read or write.
+    pub fn is_idle(&self) -> bool {
+        self.task().is_none()
     }
 
     /// Replaces the value of the key, as soon as its turn has come.
@@ -196,7 +230,10 @@ impl Waiter {
         match &self.own {
             None => Some(Task::Enter),
             Some(own) if own.is_stale => Some(Task::Read),
-            Some(own) if own.has_turn && (own.refused.is_some() || own.value != self.target.value) => {
+            Some(own)
+                if (own.has_turn || self.has_rules_of_etcd)
+                    && (own.refused.is_some() || own.value != self.target.value) =>
+            {
                 Some(Task::Proclaim)
             }
             Some(_) => None,
@@ -281,6 +318,7 @@ impl Waiter {
             Answer::Done(revision, outcome) => (revision, vec![outcome]),
             Answer::Failed { unknown, .. } => {
                 self.own.iter_mut().for_each(|own| own.has_unknown_write |= unknown);
+                self.has_unknown_entry |= unknown && task == Task::Enter;
                 return Ok(());
             }
             Answer::Refused(Problem::NoLease(_)) => return Err(WaitError::LeaseEnded),
@@ -356,10 +394,11 @@ impl Waiter {
             self.leave(turn);
             return Ok(());
         }
-        if let Some(pair) = queue.pairs.items().find(|pair| pair.marks.lease == LeaseId::NONE) {
+        let checked = || queue.pairs.items().filter(|_| !self.has_rules_of_etcd);
+        if let Some(pair) = checked().find(|pair| pair.marks.lease == LeaseId::NONE) {
             return Err(WaitError::Fatal(name_in_use(&self.target.name, pair.key)));
         }
-        let is_disputed = queue.pairs.items().any(|pair| self.target.other_permits(pair.key).is_some());
+        let is_disputed = checked().any(|pair| self.target.other_permits(pair.key).is_some());
         if is_disputed && queue.more && !self.is_disputed {
             // The queue stays stale, and is read again up to its oldest key.
             self.is_disputed = true;
@@ -367,7 +406,7 @@ impl Waiter {
         }
         self.is_disputed = is_disputed;
         let oldest = queue.pairs.items().last().expect("the own key is there");
-        if let Some(other) = self.target.other_permits(oldest.key) {
+        if let Some(other) = self.target.other_permits(oldest.key).filter(|_| is_disputed) {
             let (key, own) = (oldest.key.escape_ascii(), self.target.permits);
             return Err(WaitError::Fatal(format!(
                 "the number of permits is {other} for the holder \"{key}\", but {own} here. \

@@ -121,11 +121,12 @@ impl Call {
         self.inbox.borrow().received
     }
 
-    /// Completes this work even if the client cancels the call meanwhile. The call then ends when it waits next.
-    pub async fn finish<T>(&self, work: impl Future<Output = T>) -> T {
-        self.inbox.borrow_mut().is_finishing = true;
+    /// Completes this work even if the client cancels the call meanwhile. The call then ends right after it.
+    pub async fn shield<T>(&self, work: impl Future<Output = T>) -> T {
+        self.inbox.borrow_mut().is_shielded = true;
         let result = work.await;
-        self.inbox.borrow_mut().is_finishing = false;
+        self.inbox.borrow_mut().is_shielded = false;
+        poll_fn(|_| if self.inbox.borrow().is_cancelled { Poll::Pending } else { Poll::Ready(()) }).await;
         result
     }
 

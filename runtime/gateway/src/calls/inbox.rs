@@ -98,7 +98,7 @@ pub(super) struct Inbox {
     /// The call has many messages or replies.
     pub is_stream: bool,
     /// The call must not end now, even if its client cancels it.
-    pub is_finishing: bool,
+    pub is_shielded: bool,
     pub is_cancelled: bool,
     pub watches: BTreeSet<RequestId>,
 }

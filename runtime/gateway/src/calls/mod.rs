@@ -2,8 +2,8 @@
 //! events of its watches.
 //!
 //! Everything that arrives for a call goes into its [inbox] and makes the call *ready*. [`Calls::run`] polls the ready
-//! ones. A call that waits costs nothing, and dropping its future ends it at any point, unless it has something to
-//! [finish](Call::finish). A service sees its call as a [`Call`], by which it talks to [its client](call) and to
+//! ones. A call that waits costs nothing, and dropping its future ends it at any point, unless it is
+//! [shielded](Call::shield). A service sees its call as a [`Call`], by which it talks to [its client](call) and to
 //! [the cluster](requests).
 //!
 //! *Bounds.* [`Call::send`] waits while much of a stream is unread, and meanwhile the inbox grows. An inbox limits its
@@ -206,10 +206,10 @@ impl Calls {
         }
     }
 
-    /// The client does not want the reply any more. The call ends, after work that it has to [finish](Call::finish).
+    /// The client does not want the reply any more. The call ends, after work that is [shielded](Call::shield).
     pub fn cancel(&mut self, call: CallId) {
         let Some(task) = self.tasks.get(&call) else { return };
-        if task.inbox.borrow().is_finishing {
+        if task.inbox.borrow().is_shielded {
             task.inbox.borrow_mut().is_cancelled = true;
             return;
         }

@@ -24,8 +24,6 @@ use std::{future::poll_fn, pin::pin, task::Poll};
 
 /// How long the cluster may take to execute a request, as in etcd with its default settings.
 const REQUEST_TIMEOUT: Span = Span::secs(7);
-/// How long to retry a write that nobody waits for.
-const BACKGROUND_TIMEOUT: Span = Span::secs(600);
 
 fn empty_request() -> Bytes {
     encode_list(&[Transaction::default().operation()]).into()
@@ -87,9 +85,8 @@ impl Call {
     }
 
     /// Executes a write without waiting for its outcome. It is executed even if this call ends.
-    pub fn execute_later(&self, payload: Bytes) {
+    pub fn execute_detached(&self, payload: Bytes, deadline: Time) {
         self.begin(|shared, id| {
-            let deadline = shared.now + BACKGROUND_TIMEOUT;
             shared.sessions.submit(
                 shared.now,
                 id,

@@ -1,6 +1,6 @@
 //! The service `Election`: leader election for clients without a recipe of their own.
 
-use super::{key_value, queue};
+use super::{decode, key_value, locks, outcome, recipes::RecipeDriver, request};
 use crate::{
     calls::Call,
     error::{self, Error},
@@ -9,68 +9,69 @@ use crate::{
         ResignRequest, ResignResponse,
     },
 };
-use iosdb_core::ids::{LeaseId, Revision};
-use iosdb_store::{Keys, Watch};
+use iosdb_core::{
+    client::Ask,
+    ids::{LeaseId, Revision},
+};
+use iosdb_store::{
+    Operation, Outcome, Transaction,
+    recipes::{Contender, Fence, Observer},
+};
 
 pub async fn campaign(call: &Call, campaign: CampaignRequest) -> Result<CampaignResponse, Error> {
-    let (revision, place) = queue::enter(call, &campaign.name, campaign.lease, &campaign.value).await?;
-    let leader = LeaderKey {
-        name: campaign.name,
-        key: place.key,
-        rev: place.created.0.cast_signed(),
-        lease: place.lease.0.cast_signed(),
-    };
+    let lease = locks::lease_or_grant(call, campaign.lease).await?;
+    let (revision, Fence { key, token }) =
+        locks::acquire(call, Contender::new(campaign.name.clone(), campaign.value, lease)).await?;
+    let leader = LeaderKey { name: campaign.name, key, rev: token.0.cast_signed(), lease: lease.0.cast_signed() };
     Ok(CampaignResponse { header: call.header(revision), leader: Some(leader) })
 }
 
-fn place(leader: Option<LeaderKey>) -> Result<queue::Place, Error> {
-    let leader = leader.ok_or(error::NO_LEADER_KEY)?;
-    let (created, lease) = (Revision(leader.rev.cast_unsigned()), LeaseId(leader.lease.cast_unsigned()));
-    Ok(queue::Place { key: leader.key, created, lease })
-}
-
 pub async fn proclaim(call: &Call, proclaim: ProclaimRequest) -> Result<ProclaimResponse, Error> {
-    let revision = place(proclaim.leader)?.put(call, &proclaim.value).await?.ok_or(error::NOT_ELECTED)?;
-    Ok(ProclaimResponse { header: call.header(revision) })
+    let leader = proclaim.leader.ok_or(error::NO_LEADER_KEY)?;
+    let put = Operation::put_with_lease(&leader.key, &proclaim.value, LeaseId(leader.lease.cast_unsigned()));
+    let (revision, is_leader) = write_as(call, &leader, put).await?;
+    if is_leader { Ok(ProclaimResponse { header: call.header(revision) }) } else { Err(error::NOT_ELECTED) }
 }
 
 /// Resigning from a leadership that is lost is no error.
 pub async fn resign(call: &Call, resign: ResignRequest) -> Result<ResignResponse, Error> {
-    let revision = match place(resign.leader)?.leave(call).await? {
-        Some(revision) => revision,
-        None => call.current_revision().await?,
-    };
+    let leader = resign.leader.ok_or(error::NO_LEADER_KEY)?;
+    let (revision, _) = write_as(call, &leader, Operation::delete(&leader.key)).await?;
     Ok(ResignResponse { header: call.header(revision) })
 }
 
-/// The leader with the current revision, which is known even without one.
-async fn current(call: &Call, name: &[u8]) -> Result<(Revision, Option<LeaderResponse>), Error> {
-    queue::first(call, name, |revision, reply, leader| {
-        let kv = leader.map(|leader| key_value(reply, leader));
-        (revision, kv.map(|kv| LeaderResponse { header: call.header(revision), kv: Some(kv) }))
-    })
-    .await
+/// Executes an operation if the leader's key still exists. Returns the current revision, and whether it did.
+async fn write_as(call: &Call, leader: &LeaderKey, operation: Operation<'_>) -> Result<(Revision, bool), Error> {
+    let fence = Fence { key: leader.key.clone(), token: Revision(leader.rev.cast_unsigned()) };
+    let transaction = Transaction::default().when(fence.compare()).then(operation);
+    let (revision, reply) = call.execute(Ask::Write, request(transaction.operation())).await?;
+    let Outcome::Branch { held, .. } = outcome(&reply)? else { return Err(error::UNEXPECTED) };
+    Ok((revision, held))
+}
+
+/// The leader that an observer reads next, if there is one.
+async fn next_leader(call: &Call, observer: &mut RecipeDriver<'_, Observer>) -> Result<Option<LeaderResponse>, Error> {
+    let (revision, reply) = observer.next_result().await??;
+    let Outcome::Found(found) = outcome(&reply)? else { return Err(error::UNEXPECTED) };
+    Ok(found.first().map(|pair| LeaderResponse { header: call.header(revision), kv: Some(key_value(&reply, pair)) }))
 }
 
 pub async fn leader(call: &Call, leader: LeaderRequest) -> Result<LeaderResponse, Error> {
-    current(call, &leader.name).await?.1.ok_or(error::NO_LEADER_ELECTED)
+    let mut observer = RecipeDriver::start(call, Observer::of_any_key(&leader.name));
+    next_leader(call, &mut observer).await?.ok_or(error::NO_LEADER_ELECTED)
 }
 
 /// Sends the leader now, and after each change of the leader or its value. Changes in quick succession may be reported
 /// as one.
 pub async fn observe(call: &Call) -> Result<(), Error> {
-    let request: LeaderRequest = super::decode(call.message().await.ok_or(error::NO_MESSAGE)?)?;
-    let prefix = [&request.name[..], b"/"].concat();
-    let (mut end, mut last) = (Vec::new(), None);
-    let keys = Keys::with_prefix(&prefix, b"", &mut end);
+    let request: LeaderRequest = decode(call.message().await.ok_or(error::NO_MESSAGE)?)?;
+    let (mut observer, mut last) = (RecipeDriver::start(call, Observer::of_any_key(&request.name)), None);
     loop {
-        let (revision, leader) = current(call, &request.name).await?;
-        if let Some(leader) = leader
+        if let Some(leader) = next_leader(call, &mut observer).await?
             && last != leader.kv
         {
             call.send(&leader).await;
             last = leader.kv;
         }
-        queue::change(call, Watch::new(keys), revision.next()).await?;
     }
 }

@@ -1,17 +1,59 @@
 //! The service `Lock`: a lock for clients without a recipe of their own. It excludes `etcdctl lock` and `ios lock`.
 
-use super::{outcome, queue, request};
+use super::{outcome, recipes::RecipeDriver, request};
 use crate::{
     calls::Call,
-    error::Error,
+    error::{self, Error},
     messages::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse},
 };
-use iosdb_core::client::Ask;
-use iosdb_store::Operation;
+use bytes::Bytes;
+use iosdb_core::{
+    client::Ask,
+    ids::{LeaseId, Revision},
+    time::Span,
+};
+use iosdb_store::{
+    Operation, Outcome,
+    recipes::{Contender, ContenderState, Fence},
+};
+
+/// The time to live of a lease that is granted for a client without one.
+const DEFAULT_TTL: Span = Span::secs(60);
 
 pub async fn lock(call: &Call, lock: LockRequest) -> Result<LockResponse, Error> {
-    let (revision, place) = queue::enter(call, &lock.name, lock.lease, b"").await?;
-    Ok(LockResponse { header: call.header(revision), key: place.key })
+    let lease = lease_or_grant(call, lock.lease).await?;
+    let (revision, fence) = acquire(call, Contender::new(lock.name, Bytes::new(), lease)).await?;
+    Ok(LockResponse { header: call.header(revision), key: fence.key })
+}
+
+/// Waits until a contender has won. Returns the current revision and its key.
+///
+/// Once its key may exist, a request that times out or finds no leader is retried. After an error the client would call
+/// again with the same lease, and the late cleanup of this call could delete the key of that one.
+pub(super) async fn acquire(call: &Call, contender: Contender) -> Result<(Revision, Fence), Error> {
+    let mut driver = RecipeDriver::start(call, contender);
+    loop {
+        let result = driver.next_result().await?;
+        match (driver.recipe.state().clone(), result) {
+            (ContenderState::Won(fence), Ok((revision, _))) => {
+                driver.hand_over();
+                return Ok((revision, fence));
+            }
+            (ContenderState::Queued, _) => {}
+            (ContenderState::Lost, _) => return Err(error::SESSION_EXPIRED),
+            (_, result) => return Err(result.err().unwrap_or(error::UNEXPECTED)),
+        }
+    }
+}
+
+pub(super) async fn lease_or_grant(call: &Call, lease: i64) -> Result<LeaseId, Error> {
+    if lease != 0 {
+        return Ok(LeaseId(lease.cast_unsigned()));
+    }
+    let (_, reply) =
+        call.execute(Ask::Write, request(Operation::Grant { lease: LeaseId::NONE, ttl: DEFAULT_TTL })).await?;
+    let Outcome::Granted { lease, .. } = outcome(&reply)? else { return Err(error::UNEXPECTED) };
+    Ok(lease)
 }
 
 pub async fn unlock(call: &Call, unlock: UnlockRequest) -> Result<UnlockResponse, Error> {

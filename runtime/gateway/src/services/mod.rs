@@ -8,8 +8,8 @@ mod kv;
 mod leases;
 mod locks;
 mod maintenance;
-mod queue;
 mod ranges;
+mod recipes;
 mod transactions;
 mod watches;
 

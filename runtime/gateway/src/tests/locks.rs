@@ -1,15 +1,16 @@
 //! Locks and elections for clients without a recipe of their own.
 
-use super::{World, bytes, failure};
+use super::{Client, World, bytes, failure};
 use crate::messages::{
-    etcdserverpb::{LeaseGrantRequest, LeaseGrantResponse, RangeRequest},
+    etcdserverpb::{LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest, LeaseRevokeResponse, RangeRequest},
     v3electionpb::{
         CampaignRequest, CampaignResponse, LeaderRequest, LeaderResponse, ProclaimRequest, ProclaimResponse,
         ResignRequest, ResignResponse,
     },
     v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse},
 };
-use iosdb_core::time::Span;
+use iosdb_core::{service::Access, time::Span};
+use iosdb_store::{Operation, codec::encode_list};
 use std::collections::BTreeSet;
 
 fn world() -> World {
@@ -37,10 +38,6 @@ fn a_lock_goes_to_those_who_wait_in_their_order() {
         assert_eq!(call.next::<LockResponse>(&mut world), None);
         call
     });
-    let unlock = |world: &mut World, key: &str| {
-        let response = world.call("/v3lockpb.Lock/Unlock", &UnlockRequest { key: bytes(key) });
-        assert!(response.is_ok_and(|response: UnlockResponse| response.header.is_some()));
-    };
     // The one in the middle goes away, and leaves no key behind.
     waiting[0].sender.send_reset(h2::Reason::CANCEL);
     world.run();
@@ -63,7 +60,7 @@ fn a_lock_that_is_cancelled_while_its_key_is_written_leaves_none_behind() {
         call.sender.send_reset(h2::Reason::CANCEL);
         world.run();
         if is_lost {
-            // The first attempt may still be executed, so there is another one.
+            // The write times out, and may still be executed. So a deletion follows it.
             world.wait(Span::secs(7));
             world.wait(Span::secs(1));
             let keys: BTreeSet<_> = world.stuck.iter().flatten().map(|(_, request)| request.key()).collect();
@@ -118,4 +115,77 @@ fn a_leader_is_observed_until_it_resigns() {
     }
     assert_eq!(proclaim(&mut world), failure(2, "election: not leader"));
     assert!(leader(&mut world).is_err());
+}
+
+/// Begins a call that has to wait.
+fn queue(world: &mut World, path: &str, request: &impl prost::Message) -> Client {
+    let mut call = world.open(path, &[]);
+    call.send(request);
+    call.close();
+    assert_eq!((call.next::<LockResponse>(world), call.failure()), (None, None));
+    call
+}
+
+fn unlock(world: &mut World, key: &str) {
+    let response: UnlockResponse = world.call("/v3lockpb.Lock/Unlock", &UnlockRequest { key: bytes(key) }).unwrap();
+    assert!(response.header.is_some());
+}
+
+#[test]
+fn lock_fails_without_its_lease_or_key() {
+    let mut world = world();
+    let refused = world.call::<LockResponse>("/v3lockpb.Lock/Lock", &lock(0xd));
+    assert_eq!(refused, failure(5, "etcdserver: requested lease not found"));
+    world.call::<LockResponse>("/v3lockpb.Lock/Lock", &lock(0xa)).unwrap();
+    let waiting = [0xb, 0xc].map(|lease| queue(&mut world, "/v3lockpb.Lock/Lock", &lock(lease)));
+    world.call::<LeaseRevokeResponse>("/etcdserverpb.Lease/LeaseRevoke", &LeaseRevokeRequest { id: 0xb }).unwrap();
+    unlock(&mut world, "m/c");
+    unlock(&mut world, "m/a");
+    for mut call in waiting {
+        assert_eq!(call.next::<LockResponse>(&mut world), None);
+        assert_eq!(call.failure(), Some((2, "mutex: session is expired".to_owned())));
+    }
+}
+
+#[test]
+fn any_older_key_is_ahead_in_the_queue() {
+    for key in ["m/without-lease", "m/f-of-3"] {
+        let mut world = world();
+        world.put(key, "v");
+        let leader: LeaderResponse =
+            world.call("/v3electionpb.Election/Leader", &LeaderRequest { name: bytes("m") }).unwrap();
+        assert_eq!(leader.kv.unwrap().key, key);
+        let mut waiting = queue(&mut world, "/v3lockpb.Lock/Lock", &lock(0xa));
+        unlock(&mut world, key);
+        assert_eq!(waiting.next::<LockResponse>(&mut world).unwrap().key, "m/a");
+    }
+}
+
+#[test]
+fn second_campaign_keeps_its_position_and_replaces_the_value() {
+    const CAMPAIGN: &str = "/v3electionpb.Election/Campaign";
+    let mut world = world();
+    let campaign = |lease, value| CampaignRequest { name: bytes("e"), lease, value: bytes(value) };
+    let value = |world: &mut World, key| {
+        world.range(&RangeRequest { key: bytes(key), ..Default::default() }).unwrap().kvs[0].value.clone()
+    };
+    for text in ["1", "2"] {
+        let won: CampaignResponse = world.call(CAMPAIGN, &campaign(0xa, text)).unwrap();
+        assert_eq!((won.leader.unwrap().rev, value(&mut world, "e/a")), (2, bytes(text)));
+    }
+    let _waiting = ["3", "4"].map(|text| queue(&mut world, CAMPAIGN, &campaign(0xb, text)));
+    assert_eq!(value(&mut world, "e/b"), "4");
+}
+
+#[test]
+fn waiter_keeps_its_position_through_an_outage() {
+    let mut world = world();
+    world.call::<LockResponse>("/v3lockpb.Lock/Lock", &lock(0xa)).unwrap();
+    let mut waiting = queue(&mut world, "/v3lockpb.Lock/Lock", &lock(0xb));
+    world.stuck = Some(Vec::new());
+    world.execute(Access::Write, &encode_list(&[Operation::delete(b"m/a")])).unwrap();
+    world.wait(Span::secs(10));
+    assert_eq!((waiting.next::<LockResponse>(&mut world), waiting.failure()), (None, None));
+    world.release();
+    assert_eq!(waiting.next::<LockResponse>(&mut world).unwrap().key, "m/b");
 }

@@ -1,0 +1,125 @@
+//! A contender for a lock or an election whose lease somebody else keeps alive. This is what etcd's `Lock` and
+//! `Campaign` do for their clients, so it follows etcd where a [`Claim`](super::Claim) differs:
+//!
+//! - Every older key below the name is ahead of it, even one without a lease.
+//! - A key that exists already gets the new value while it waits.
+//! - If its key is deleted, it has lost, and does not queue again.
+//! - Once it has won, its key is the business of the lease's owner.
+
+use super::{
+    Fence, Recipe, RecipeInput, RecipeOutput, Target,
+    requests::Turn,
+    waiter::{WaitError, Waiter},
+};
+use crate::{Operation, Transaction, codec::encode_list};
+use alloc::vec::Vec;
+use bytes::Bytes;
+use iosdb_core::{
+    client::{Ask, OperationId, Outcome, WhyNotDone},
+    ids::LeaseId,
+    time::{Span, Time},
+};
+
+/// How long the deletion of the key may take. It is submitted once: a repetition could delete the key of a later call
+/// with the same lease.
+const RELEASE_TIMEOUT: Span = Span::secs(600);
+
+/// It changes only with the outcome of a request, and with [`RecipeInput::Release`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum ContenderState {
+    /// It has written nothing.
+    Outside,
+    /// Its key exists, or may exist.
+    Queued,
+    Won(Fence),
+    /// Its key was deleted before it had won.
+    Lost,
+    /// The last outcome was a refusal that a repetition would get too.
+    Failed,
+    Released,
+}
+
+/// Waits for a lock or for leadership. [`RecipeInput::Release`] deletes its key. That should wait for the outcome of a
+/// pending write, which could otherwise create the key afterwards.
+#[derive(Clone, Debug)]
+pub struct Contender {
+    waiter: Waiter,
+    lease: LeaseId,
+    key: Vec<u8>,
+    state: ContenderState,
+}
+
+impl Contender {
+    pub fn new(name: Bytes, value: Bytes, lease: LeaseId) -> Self {
+        let target = Target::election(name, value);
+        Self {
+            key: target.key(lease),
+            waiter: Waiter::with_rules_of_etcd(target),
+            lease,
+            state: ContenderState::Outside,
+        }
+    }
+
+    pub fn state(&self) -> &ContenderState {
+        &self.state
+    }
+
+    fn is_waiting(&self) -> bool {
+        matches!(self.state, ContenderState::Outside | ContenderState::Queued)
+    }
+
+    fn complete(&mut self, turn: &mut Turn, request: OperationId, outcome: &Outcome) -> ContenderState {
+        let before = self.waiter.own_key().cloned();
+        let result = self.waiter.complete(turn, request, outcome);
+        if before.is_some() && before.as_ref() != self.waiter.own_key() {
+            return ContenderState::Lost;
+        }
+        let is_refused = matches!(outcome, Outcome::NotDone { why: WhyNotDone::Refused(_) });
+        match (result, self.waiter.fence()) {
+            (Err(WaitError::LeaseEnded | WaitError::Fatal(_)), _) => ContenderState::Failed,
+            _ if is_refused => ContenderState::Failed,
+            (_, Some(fence)) if self.waiter.is_idle() => ContenderState::Won(fence.clone()),
+            _ if self.waiter.may_have_key() => ContenderState::Queued,
+            _ => ContenderState::Outside,
+        }
+    }
+
+    fn release(&mut self, turn: &mut Turn) {
+        if self.state != ContenderState::Lost && self.waiter.may_have_key() {
+            let mut transaction = Transaction::default();
+            if let Some(fence) = self.waiter.own_key() {
+                transaction = transaction.when(fence.compare());
+            }
+            let payload = encode_list(&[transaction.then(Operation::delete(&self.key)).operation()]).into();
+            // The waiter's requests have odd numbers.
+            let (request, deadline) = (OperationId(0), turn.now + RELEASE_TIMEOUT);
+            turn.out.push(RecipeOutput::Submit { request, ask: Ask::Write, payload, deadline });
+        }
+        self.waiter.leave(turn);
+        self.state = ContenderState::Released;
+        turn.out.push(RecipeOutput::Finished);
+    }
+}
+
+impl Recipe for Contender {
+    fn step(&mut self, now: Time, input: RecipeInput, out: &mut Vec<RecipeOutput>) {
+        let turn = &mut Turn { now, out };
+        match input {
+            RecipeInput::Release if self.state != ContenderState::Released => self.release(turn),
+            _ if !self.is_waiting() => {}
+            RecipeInput::Outcome { request, outcome } => self.state = self.complete(turn, request, &outcome),
+            RecipeInput::Events { watch, payload } => self.waiter.deleted(watch, &payload),
+            RecipeInput::WatchEnded { watch } => self.waiter.watch_ended(watch),
+            RecipeInput::Proclaim { value } => self.waiter.set_value(value),
+            RecipeInput::Wake | RecipeInput::Release => {}
+        }
+        if self.is_waiting() {
+            self.waiter.set_lease(turn, Some(self.lease));
+            self.waiter.send_due(turn);
+        }
+    }
+
+    fn deadline(&self) -> Option<Time> {
+        self.waiter.deadline().filter(|_| self.is_waiting())
+    }
+}

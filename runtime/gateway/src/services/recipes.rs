@@ -1,0 +1,118 @@
+//! Runs a [recipe](iosdb_store::recipes) of the store inside a call.
+
+use super::outcomes;
+use crate::{
+    calls::{Call, CallEvent},
+    error::{self, Error},
+    ids::RequestId,
+};
+use bytes::Bytes;
+use iosdb_core::{
+    client::{Ask, OperationId, WatchId},
+    ids::Revision,
+    message::Refusal,
+    time::Span,
+};
+use iosdb_store::recipes::{Recipe, RecipeInput, RecipeOutput};
+
+/// Bytes of events. A recipe opens another watch after the first event.
+const CREDIT: u32 = 1 << 10;
+/// How long to wait after a watch was refused.
+const RETRY_AFTER: Span = Span::millis(100);
+
+/// The revision and the store's reply, or the error of etcd for a failed request.
+type RequestResult = Result<(Revision, Bytes), Error>;
+
+/// Drives a recipe that has one request at a time. Dropping it releases the recipe, so a call that fails or is
+/// cancelled leaves no key behind.
+pub(super) struct RecipeDriver<'c, R: Recipe> {
+    call: &'c Call,
+    pub recipe: R,
+    outputs: Vec<RecipeOutput>,
+    /// The open watch, as the recipe and the node know it.
+    watch: Option<(WatchId, RequestId)>,
+    releases_on_drop: bool,
+}
+
+impl<'c, R: Recipe> RecipeDriver<'c, R> {
+    pub fn start(call: &'c Call, recipe: R) -> Self {
+        let mut driver = Self { call, recipe, outputs: Vec::new(), watch: None, releases_on_drop: true };
+        driver.step(RecipeInput::Wake);
+        driver
+    }
+
+    /// Ends the recipe, and leaves its key to the client.
+    pub fn hand_over(mut self) {
+        self.releases_on_drop = false;
+    }
+
+    fn step(&mut self, input: RecipeInput) {
+        self.recipe.step(self.call.now(), input, &mut self.outputs);
+    }
+
+    /// Runs the recipe until it has processed the outcome of its next request. After the outer error it cannot go on.
+    pub async fn next_result(&mut self) -> Result<RequestResult, Error> {
+        loop {
+            while !self.outputs.is_empty() {
+                match self.outputs.remove(0) {
+                    RecipeOutput::Submit { request, ask, payload, .. } => {
+                        // If the call ended before the outcome of a write, the key could appear after its deletion.
+                        let (call, execution) = (self.call, self.execute(request, ask, payload));
+                        return if ask == Ask::Write { call.shield(execution).await } else { execution.await };
+                    }
+                    RecipeOutput::Watch { watch, payload, from } => {
+                        self.watch = Some((watch, self.call.watch(payload, from, CREDIT)));
+                    }
+                    RecipeOutput::EndWatch { .. } => {
+                        self.watch.take().into_iter().for_each(|(_, id)| self.call.unwatch(id))
+                    }
+                    RecipeOutput::Report(_) => {}
+                    RecipeOutput::Finished => return Err(error::UNEXPECTED),
+                }
+            }
+            let input = self.next_input().await?;
+            self.step(input);
+        }
+    }
+
+    async fn execute(&mut self, request: OperationId, ask: Ask, payload: Bytes) -> Result<RequestResult, Error> {
+        let outcome = self.call.submit(ask, payload, false).await?;
+        self.step(RecipeInput::Outcome { request, outcome: outcome.clone() });
+        Ok(error::result_of(outcome)
+            .and_then(|(revision, reply)| outcomes(&reply).map(drop).map(|()| (revision, reply))))
+    }
+
+    async fn next_input(&mut self) -> Result<RecipeInput, Error> {
+        loop {
+            match (self.call.next_event(self.recipe.deadline()).await, self.watch) {
+                (CallEvent::Timeout, _) => return Ok(RecipeInput::Wake),
+                (CallEvent::WatchEvents { watch: id, payload, .. }, Some((watch, open))) if id == open => {
+                    return Ok(RecipeInput::Events { watch, payload });
+                }
+                (CallEvent::WatchRefused { watch: id, refusal }, Some((watch, open))) if id == open => {
+                    if matches!(refusal, Refusal::Overloaded { .. }) {
+                        return Err(error::TOO_MANY_REQUESTS);
+                    }
+                    self.call.sleep(RETRY_AFTER).await;
+                    return Ok(RecipeInput::WatchEnded { watch });
+                }
+                _ => {}
+            }
+        }
+    }
+}
+
+impl<R: Recipe> Drop for RecipeDriver<'_, R> {
+    fn drop(&mut self) {
+        if !self.releases_on_drop {
+            return;
+        }
+        self.outputs.clear();
+        self.step(RecipeInput::Release);
+        for output in self.outputs.drain(..) {
+            if let RecipeOutput::Submit { payload, deadline, .. } = output {
+                self.call.execute_detached(payload, deadline);
+            }
+        }
+    }
+}
