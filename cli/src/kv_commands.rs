@@ -24,8 +24,8 @@ use iosdb_core::{
     service::Access,
     time::Span,
 };
-use iosdb_gateway::export::insert_bytes;
 use iosdb_store as store;
+use iosdb_store::files::export::insert_bytes;
 use iosdb_store::{
     Attach, BadRequest, Brief, Keys, Limits, Marks, Operation, Outcome, Pair, Part, Put, Range, Reply, Transaction,
     request::{check, encode},

@@ -422,7 +422,7 @@ pub fn clock_warning(origin: Origin) -> Option<String> {
         format!(
             "the clock of this machine shows {}, which is wrong, or behind the revisions of the backup. They still \
              continue above it, but may repeat those of another restore. Check the clock before the cluster starts",
-            iosdb_gateway::backup::utc(now)
+            iosdb_store::files::backup::utc(now)
         )
     })
 }

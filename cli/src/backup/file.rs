@@ -14,12 +14,12 @@ use iosdb_core::{
         snapshot::{Restorer, Snapshotter},
     },
 };
-use iosdb_gateway::{
+use iosdb_net::clock::unix_ns;
+use iosdb_store::Store;
+use iosdb_store::files::{
     backup::{Checksum, Encoder, HEAD_MAX, Head},
     export,
 };
-use iosdb_net::clock::unix_ns;
-use iosdb_store::Store;
 use std::{
     fs::{self, File},
     io::{self, BufRead, BufReader, ErrorKind, IsTerminal, Read},

@@ -29,8 +29,8 @@ use iosdb_core::{
     service::Access,
     time::Span,
 };
-use iosdb_gateway::backup::{Encoder, Head, utc};
 use iosdb_net::clock::{Clock, unix_ns};
+use iosdb_store::files::backup::{Encoder, Head, utc};
 use iosdb_store::{Transaction, codec::encode_list};
 use serde_json::json;
 use std::{cmp::Reverse, io, path::Path, thread, time::Duration};

@@ -14,12 +14,12 @@ use crate::{
     serve_command::ServeCommand,
 };
 use iosdb_core::backup::{Origin, RestoredLeases};
-use iosdb_gateway::backup::utc;
 use iosdb_net::clock::unix_ns;
 use iosdb_server::{
     directory::DirectoryError,
     server::{self, ServerError},
 };
+use iosdb_store::files::backup::utc;
 
 pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, Failure> {
     let config = connection::file(global)?;

@@ -5,7 +5,7 @@ use crate::{
     options::{Format, Global},
     output::{columns, data, field, line, notice},
 };
-use iosdb_gateway::export::insert_bytes;
+use iosdb_store::files::export::insert_bytes;
 use iosdb_store::recipes::Leader;
 use serde_json::{Map, Value};
 

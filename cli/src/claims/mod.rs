@@ -18,8 +18,8 @@ use crate::{
 use arguments::{ClaimCommand, Run};
 use iosdb_client::Store;
 use iosdb_core::time::Span;
-use iosdb_gateway::backup::utc;
 use iosdb_net::clock::{Clock, unix_ns, until};
+use iosdb_store::files::backup::utc;
 use iosdb_store::recipes::{End, Observer, Report, Target};
 use requests::check_cluster;
 use std::{

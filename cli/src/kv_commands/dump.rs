@@ -1,4 +1,4 @@
-//! `ios export` and `ios import`: keys and values as lines of JSON, in the format of [`iosdb_gateway::export`].
+//! `ios export` and `ios import`: keys and values as lines of JSON, in the format of [`iosdb_store::files::export`].
 //!
 //! An import checks the whole file before it writes anything.
 
@@ -21,7 +21,7 @@ use iosdb_core::{
     service::Access,
     time::Span,
 };
-use iosdb_gateway::{
+use iosdb_store::files::{
     backup,
     export::{self, FORMAT},
 };

@@ -24,12 +24,12 @@ use iosdb_core::{
     journal::{Identity, JournalError},
     recover::{Recovery, Remains, identity_in},
 };
-use iosdb_gateway::backup::{Head, utc};
 use iosdb_server::{
     directory::Directory,
     server::{self, ServerError},
 };
 use iosdb_store::Store;
+use iosdb_store::files::backup::{Head, utc};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 

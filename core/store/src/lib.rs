@@ -19,6 +19,8 @@ extern crate std;
 pub mod recipes;
 mod backup;
 pub mod codec;
+#[cfg(feature = "files")]
+pub mod files;
 pub mod request;
 pub mod reply;
 pub mod text;

@@ -17,11 +17,9 @@
 
 pub mod messages;
 mod authority;
-pub mod backup;
 pub mod browsers;
 mod calls;
 pub mod client;
-pub mod export;
 mod connection;
 mod error;
 mod exchange;

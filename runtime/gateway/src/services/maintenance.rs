@@ -1,9 +1,8 @@
 //! The service `Maintenance`. Ios has nothing to defragment, so that method has little to do. `Snapshot` sends a
-//! [backup](crate::backup), and `Alarm` is in [`super::alarms`].
+//! [backup](iosdb_store::files::backup), and `Alarm` is in [`super::alarms`].
 
 use super::{alarms, outcome, request};
 use crate::{
-    backup::{Encoder, Head, Progress},
     calls::Call,
     error::{self, Error},
     messages::etcdserverpb::{
@@ -20,7 +19,10 @@ use iosdb_core::{
     message::{Admin, ClientRequest, ClientResponse, DurableSnapshot, ReadMode, Refusal},
     time::Span,
 };
-use iosdb_store::{Keys, Operation, Outcome, Range};
+use iosdb_store::{
+    Keys, Operation, Outcome, Range,
+    files::backup::{Encoder, Head},
+};
 
 /// How long a snapshot may take without progress.
 const SNAPSHOT_STALLS_MAX: Span = Span::secs(30);
@@ -149,14 +151,14 @@ pub async fn snapshot(call: &Call) -> Result<(), Error> {
 /// Waits until this member has a snapshot at `revision` or later.
 async fn durable_snapshot(call: &Call, revision: Revision) -> Result<DurableSnapshot, Error> {
     let mut above = None;
-    let (mut progress, mut deadline) = (Progress::default(), call.now() + SNAPSHOT_STALLS_MAX);
+    let (mut progress, mut deadline) = (None, call.now() + SNAPSHOT_STALLS_MAX);
     while call.now() < deadline {
         let (reached, applied) = call.member(|member| (member.status.revision, member.status.applied));
         if reached >= revision && applied > Index(0) {
             let above = *above.get_or_insert(applied);
             match call.ask_node(|tag| ClientRequest::new(tag, Admin::Snapshot { above })).await? {
                 ClientResponse::Snapshot { snapshot: Some(snapshot), .. } => return Ok(*snapshot),
-                ClientResponse::Snapshot { written, .. } if progress.advance(written) => {
+                ClientResponse::Snapshot { written, .. } if progress.replace(written) != Some(written) => {
                     deadline = call.now() + SNAPSHOT_STALLS_MAX;
                 }
                 ClientResponse::Snapshot { .. } => {}

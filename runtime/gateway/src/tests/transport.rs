@@ -2,7 +2,6 @@
 
 use super::{CONNECTION, World, bytes, failure};
 use crate::{
-    backup::Head,
     messages::etcdserverpb::{
         HashKvRequest, HashKvResponse, MemberAddRequest, MemberAddResponse, MoveLeaderRequest, MoveLeaderResponse,
         PutRequest, PutResponse, RangeRequest, RangeResponse, SnapshotRequest, SnapshotResponse, StatusRequest,
@@ -15,6 +14,7 @@ use iosdb_core::{
     message::Role,
     time::Span,
 };
+use iosdb_store::files::backup::Head;
 use prost::Message;
 use sha2::{Digest, Sha256};
 use std::io::Write;

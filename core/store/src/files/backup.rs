@@ -12,11 +12,18 @@
 //!
 //! `ios-backup-1` is only read. It has the whole snapshot, with its length and hash in the first line.
 
+use crate::BackupFilter;
+use alloc::{
+    borrow::ToOwned,
+    format,
+    string::{String, ToString},
+    vec,
+    vec::Vec,
+};
 use iosdb_core::{
     ids::{ClusterId, Index, NodeId, Revision},
     service::snapshot::BadSnapshot,
 };
-use iosdb_store::BackupFilter;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
@@ -107,18 +114,6 @@ impl Encoder {
         let last = self.filter.finish()?;
         self.checksum.add(&last);
         Ok([&last[..], &self.checksum.end()].concat())
-    }
-}
-
-/// How much of its snapshot a member has written, while somebody waits for that. A snapshot may take as long as it
-/// needs, but not long without progress.
-#[derive(Default)]
-pub struct Progress(Option<u64>);
-
-impl Progress {
-    /// Takes the number of bytes written so far. Returns whether it has changed.
-    pub fn advance(&mut self, written: u64) -> bool {
-        self.0.replace(written) != Some(written)
     }
 }
 

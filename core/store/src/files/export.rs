@@ -9,11 +9,16 @@
 //! Keys are in order, and the last line tells that nothing is missing. Bytes that are not UTF-8 are written in
 //! hexadecimal.
 
+use crate::Pair;
+use alloc::{
+    borrow::ToOwned,
+    format,
+    string::{String, ToString},
+};
 use iosdb_core::{
     ids::{ClusterId, LeaseId, Revision},
     time::Span,
 };
-use iosdb_store::Pair;
 use serde_json::{Map, Value, json};
 
 /// The name of this format, in the first line.
