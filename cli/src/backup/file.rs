@@ -185,7 +185,7 @@ pub fn read(path: &Path, configuration: &Configuration) -> Result<Backup, Failur
     service.configure(configuration);
     let mut restorer = Restorer::begin_foreign(Machine::new(service, configuration.session_ttl()));
     let (mut bytes, mut piece) = (0, vec![0; PIECE]);
-    while head.whole.is_none_or(|(length, _)| bytes < length) {
+    loop {
         let mut length = [0; 4];
         input.read_exact(&mut length).map_err(unreadable)?;
         checksum.add(&length);
@@ -210,8 +210,7 @@ pub fn read(path: &Path, configuration: &Configuration) -> Result<Backup, Failur
     }
     let configuration = restorer.configuration().cloned().ok_or_else(damaged)?;
     let state = restorer.finish_backup(head.index).map_err(|_| damaged())?;
-    let has_hash = head.whole.is_none_or(|(_, state_hash)| state.state_hash() == state_hash);
-    if end != expected || !has_hash || state.revision() != head.revision {
+    if end != expected || state.revision() != head.revision {
         return Err(damaged());
     }
     Ok(Backup { head, bytes: bytes + (line.len() + end.len()) as u64, state, configuration })

@@ -389,12 +389,6 @@ fn a_backup_holds_no_deleted_value() {
 }
 
 #[test]
-fn a_backup_in_the_first_format_is_restored() {
-    let new = restored(1, &Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/program/format-1.backup"), &[]);
-    assert_eq!(new.ios(&["ls"]), "greeting, hello\nleased, 1\n");
-}
-
-#[test]
 fn backups_go_through_streams_and_links() {
     let cluster = Cluster::start(1, "");
     cluster.leader();

@@ -9,8 +9,6 @@
 //! ```
 //! `etcdctl` expects this checksum at the end of a snapshot. It covers every byte, so a file that is cut off or damaged
 //! anywhere is not taken for a backup.
-//!
-//! `ios-backup-1` is only read. It has the whole snapshot, with its length and hash in the first line.
 
 use crate::BackupFilter;
 use alloc::{
@@ -30,7 +28,6 @@ use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 /// The name of this format, in the first line.
 pub const FORMAT: &str = "ios-backup-2";
-const FORMAT_1: &str = "ios-backup-1";
 /// The longest first line, with its line break.
 pub const HEAD_MAX: usize = 1024;
 /// The length of the part before the checksum is a multiple of this.
@@ -47,14 +44,12 @@ pub struct Head {
     /// The revision and the index of the state.
     pub revision: Revision,
     pub index: Index,
-    /// Only in the first format: the length of the snapshot in bytes, and the hash of its state.
-    pub whole: Option<(u64, u64)>,
 }
 
 impl Head {
     /// `unix_ns` is the time of day in nanoseconds since 1970.
     pub fn new(cluster: ClusterId, member: NodeId, unix_ns: u64, revision: Revision, index: Index) -> Self {
-        Self { cluster, member, time: utc(unix_ns), revision, index, whole: None }
+        Self { cluster, member, time: utc(unix_ns), revision, index }
     }
 
     /// The line with its line break.
@@ -74,18 +69,15 @@ impl Head {
     pub fn parse(line: &[u8]) -> Option<Self> {
         let head: Value = serde_json::from_slice(line.strip_suffix(b"\n")?).ok()?;
         let (text, number) = (|name: &str| head.get(name)?.as_str(), |name: &str| head.get(name)?.as_u64());
-        let whole = match text("format")? {
-            FORMAT => None,
-            FORMAT_1 => Some((number("bytes")?, u64::from_str_radix(text("state_hash")?, 16).ok()?)),
-            _ => return None,
-        };
+        if text("format")? != FORMAT {
+            return None;
+        }
         Some(Self {
             cluster: ClusterId(u128::from_str_radix(text("cluster")?, 16).ok()?),
             member: NodeId(number("member")?.try_into().ok()?),
             time: text("time")?.to_owned(),
             revision: Revision(number("revision")?),
             index: Index(number("index")?),
-            whole,
         })
     }
 }
@@ -151,14 +143,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_line_tells_where_a_backup_comes_from() {
+    fn first_line_round_trips_and_rejects_other_formats() {
         let head = Head {
             cluster: ClusterId(5),
             member: NodeId(2),
             time: utc(1_797_946_806_123_456_789),
             revision: Revision(42),
             index: Index(41),
-            whole: None,
         };
         assert_eq!(head.time, "2026-12-22T13:40:06Z");
         let line = head.line();
