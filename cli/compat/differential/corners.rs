@@ -8,10 +8,13 @@ use super::{
 };
 use crate::fixture::eventually;
 use bytes::Bytes;
-use iosdb_gateway::messages::etcdserverpb::{
-    CompactionRequest, CompactionResponse, Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseGrantResponse,
-    LeaseRevokeRequest, LeaseRevokeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp,
-    TxnRequest, TxnResponse, WatchCreateRequest, request_op::Request,
+use iosdb_gateway::{
+    Code,
+    messages::etcdserverpb::{
+        CompactionRequest, CompactionResponse, Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseGrantResponse,
+        LeaseRevokeRequest, LeaseRevokeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp,
+        TxnRequest, TxnResponse, WatchCreateRequest, request_op::Request,
+    },
 };
 use prost::Message;
 use std::mem;
@@ -128,7 +131,10 @@ impl Comparison {
     fn beyond_limit(&mut self, name: &'static str, transaction: &TxnRequest) {
         let results = self.call::<TxnResponse>(TXN, transaction);
         let codes = results.map(|result| result.err().map(|error| error.code));
-        assert!(matches!(codes, [None, Some(3)] | [Some(3), None]), "{name}: {codes:?}");
+        assert!(
+            matches!(codes, [None, Some(Code::InvalidArgument)] | [Some(Code::InvalidArgument), None]),
+            "{name}: {codes:?}"
+        );
         self.differs(name);
     }
 

@@ -21,6 +21,8 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
+/// The `grpc-status` of a call that has succeeded.
+const OK: i32 = 0;
 /// The longest reply that is accepted.
 const REPLY_MAX: usize = 64 << 20;
 /// Bytes that the server may send before the driver has read them, for one call and for all together.
@@ -39,17 +41,13 @@ pub struct Client {
 /// Why a call has no reply.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CallError {
-    /// The code of gRPC.
-    pub code: i32,
+    pub code: Code,
     pub text: String,
 }
 
 impl CallError {
-    /// The reply is longer than [`REPLY_MAX`]. The code is that of other clients, which have such a limit too.
-    const TOO_LONG: i32 = Code::ResourceExhausted as i32;
-
     fn new(code: Code, text: impl fmt::Display) -> Self {
-        Self { code: code as i32, text: text.to_string() }
+        Self { code, text: text.to_string() }
     }
 
     /// The connection is of no more use, for this reason.
@@ -64,17 +62,17 @@ impl CallError {
 
     /// Whether the server is unavailable, whatever the request was.
     pub fn is_lost(&self) -> bool {
-        self.code == Code::Unavailable as i32
+        self.code == Code::Unavailable
     }
 
     /// Whether a shorter reply would have been accepted.
     pub fn is_too_long(&self) -> bool {
-        self.code == Self::TOO_LONG
+        self.code == Code::ResourceExhausted
     }
 
     /// Whether the revision that was asked for is compacted.
     pub fn is_compacted(&self) -> bool {
-        self.code == Code::OutOfRange as i32
+        self.code == Code::OutOfRange
     }
 }
 
@@ -240,8 +238,10 @@ fn result(headers: &HeaderMap) -> Result<(), CallError> {
     let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
     let code = text("grpc-status").and_then(|code| code.parse().ok());
     match code {
-        Some(0) => Ok(()),
-        Some(code) => Err(CallError { code, text: decoded(text("grpc-message").unwrap_or_default()) }),
+        Some(OK) => Ok(()),
+        Some(code) => {
+            Err(CallError { code: Code::from_number(code), text: decoded(text("grpc-message").unwrap_or_default()) })
+        }
         None => Err(CallError::new(Code::Unknown, "the server does not speak gRPC")),
     }
 }

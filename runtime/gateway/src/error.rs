@@ -2,8 +2,8 @@
 //!
 //! Clients compare the whole text of an error, so none of these may change.
 
+pub(crate) use crate::code::Code;
 use bytes::Bytes;
-use http::StatusCode;
 use iosdb_core::{
     client::{Outcome, WhyNotDone},
     ids::Revision,
@@ -11,23 +11,6 @@ use iosdb_core::{
 };
 use iosdb_store::Problem;
 use std::borrow::Cow;
-
-/// The codes of gRPC that are used here.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Code {
-    Cancelled = 1,
-    Unknown = 2,
-    InvalidArgument = 3,
-    NotFound = 5,
-    PermissionDenied = 7,
-    ResourceExhausted = 8,
-    FailedPrecondition = 9,
-    OutOfRange = 11,
-    Unimplemented = 12,
-    Internal = 13,
-    Unavailable = 14,
-    DataLoss = 15,
-}
 
 /// The reason why a call has failed.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -110,22 +93,6 @@ pub(crate) const INCOMPLETE_MESSAGE: Error = Error::new(Code::Internal, "the cal
 pub(crate) const SNAPSHOT_REPLACED: Error =
     Error::new(Unavailable, "a newer snapshot has replaced this one before all of it was read; try again");
 pub(crate) const UNEXPECTED: Error = Error::new(Code::Internal, "the store's answer does not fit the request");
-
-impl Code {
-    /// The status of HTTP for an error, as etcd's JSON gateway chooses it.
-    pub fn http_status(self) -> StatusCode {
-        match self {
-            Self::InvalidArgument | Self::FailedPrecondition | Self::OutOfRange => StatusCode::BAD_REQUEST,
-            Self::NotFound => StatusCode::NOT_FOUND,
-            Self::PermissionDenied => StatusCode::FORBIDDEN,
-            Self::Cancelled => StatusCode::REQUEST_TIMEOUT,
-            Self::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
-            Self::Unimplemented => StatusCode::NOT_IMPLEMENTED,
-            Self::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
-            Self::Unknown | Self::Internal | Self::DataLoss => StatusCode::INTERNAL_SERVER_ERROR,
-        }
-    }
-}
 
 impl From<Problem> for Error {
     fn from(problem: Problem) -> Self {

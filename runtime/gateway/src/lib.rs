@@ -19,6 +19,7 @@ pub mod messages;
 mod authority;
 pub mod browsers;
 mod calls;
+mod code;
 pub mod client;
 mod connection;
 mod error;
@@ -38,6 +39,7 @@ mod version;
 #[cfg(test)]
 mod tests;
 
+pub use code::Code;
 pub use connection::Scope;
 pub use gateway::{Gateway, HttpRequest, Limits};
 pub use grpc::percent_decoded;

@@ -1,6 +1,7 @@
 //! The JSON gateway: its paths, its form of messages, streams and errors.
 
 use super::World;
+use crate::Code;
 use iosdb_core::ids::ConnectionId;
 use iosdb_core::time::Span;
 use serde_json::{Value, json};
@@ -105,16 +106,21 @@ fn requests_may_have_numbers_names_in_camel_case_and_unknown_fields() {
 #[test]
 fn errors_have_the_status_of_their_code() {
     let mut client = JsonClient::new();
-    let failure = |code: u32, text: &str| json!({"error": text, "code": code, "message": text}).to_string();
+    let failure = |code: Code, text: &str| json!({"error": text, "code": code as i32, "message": text}).to_string();
     let compacted = "etcdserver: mvcc: required revision is a future revision";
     for (path, body, status, answer) in [
-        ("/v3/kv/range", r#"{"key": "YQ==", "revision": 99}"#, 400, failure(11, compacted)),
-        ("/v3/kv/range", "{}", 400, failure(3, "etcdserver: key is not provided")),
-        ("/v3/kv/range", "", 400, failure(3, "etcdserver: key is not provided")),
-        ("/v3/lease/revoke", r#"{"ID": 7}"#, 404, failure(5, "etcdserver: requested lease not found")),
-        ("/v3/kv/lease/revoke", r#"{"ID": "7"}"#, 404, failure(5, "etcdserver: requested lease not found")),
-        ("/v3/kv/nothing", "{}", 404, failure(5, "Not Found")),
-        ("/v3/auth/enable", "{}", 400, failure(9, "etcdserver: authentication is not enabled")),
+        ("/v3/kv/range", r#"{"key": "YQ==", "revision": 99}"#, 400, failure(Code::OutOfRange, compacted)),
+        ("/v3/kv/range", "{}", 400, failure(Code::InvalidArgument, "etcdserver: key is not provided")),
+        ("/v3/kv/range", "", 400, failure(Code::InvalidArgument, "etcdserver: key is not provided")),
+        ("/v3/lease/revoke", r#"{"ID": 7}"#, 404, failure(Code::NotFound, "etcdserver: requested lease not found")),
+        (
+            "/v3/kv/lease/revoke",
+            r#"{"ID": "7"}"#,
+            404,
+            failure(Code::NotFound, "etcdserver: requested lease not found"),
+        ),
+        ("/v3/kv/nothing", "{}", 404, failure(Code::NotFound, "Not Found")),
+        ("/v3/auth/enable", "{}", 400, failure(Code::FailedPrecondition, "etcdserver: authentication is not enabled")),
     ] {
         assert_eq!(client.post(path, "", body), (status, answer), "{path} {body}");
     }

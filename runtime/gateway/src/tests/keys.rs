@@ -1,12 +1,15 @@
 //! Reads, writes and deletions.
 
 use super::{World, bytes, failure};
-use crate::messages::etcdserverpb::{
-    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
-    RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse,
-    range_request::{SortOrder, SortTarget},
-    request_op::Request,
-    response_op::Response,
+use crate::{
+    Code,
+    messages::etcdserverpb::{
+        CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
+        RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse,
+        range_request::{SortOrder, SortTarget},
+        request_op::Request,
+        response_op::Response,
+    },
 };
 
 fn all() -> RangeRequest {
@@ -36,7 +39,10 @@ fn the_end_of_a_range_is_empty_for_one_key_and_zero_for_all_that_follow() {
         let request = RangeRequest { key: bytes("a"), range_end: bytes(end), ..Default::default() };
         assert_eq!(keys(&world.range(&request).unwrap()), expected, "{end:?}");
     }
-    assert_eq!(world.range(&RangeRequest::default()), failure(3, "etcdserver: key is not provided"));
+    assert_eq!(
+        world.range(&RangeRequest::default()),
+        failure(Code::InvalidArgument, "etcdserver: key is not provided")
+    );
 }
 
 #[test]
@@ -79,7 +85,7 @@ fn ranges_are_sorted_before_they_are_cut() {
         }
     }
     let invalid = world.range(&RangeRequest { sort_target: 9, ..all() });
-    assert_eq!(invalid, failure(3, "etcdserver: invalid sort option"));
+    assert_eq!(invalid, failure(Code::InvalidArgument, "etcdserver: invalid sort option"));
 }
 
 #[test]
@@ -138,7 +144,7 @@ fn writes_return_what_was_there_and_keep_what_they_are_told_to() {
         world.call::<PutResponse>("/etcdserverpb.KV/Put", &PutRequest { key: bytes("a"), ..request })
     };
     let missing = put(&mut world, PutRequest { ignore_value: true, ..Default::default() });
-    assert_eq!(missing, failure(3, "etcdserver: key not found"));
+    assert_eq!(missing, failure(Code::InvalidArgument, "etcdserver: key not found"));
     world.put("a", "1");
     let response = put(&mut world, PutRequest { ignore_value: true, prev_kv: true, ..Default::default() }).unwrap();
     let previous = response.prev_kv.unwrap();
@@ -146,11 +152,11 @@ fn writes_return_what_was_there_and_keep_what_they_are_told_to() {
     let pair = world.range(&all()).unwrap().kvs.remove(0);
     assert_eq!((&pair.value[..], pair.version, pair.create_revision, pair.mod_revision), (&b"1"[..], 2, 2, 3));
     let both = put(&mut world, PutRequest { ignore_value: true, value: bytes("2"), ..Default::default() });
-    assert_eq!(both, failure(3, "etcdserver: value is provided"));
+    assert_eq!(both, failure(Code::InvalidArgument, "etcdserver: value is provided"));
     let both = put(&mut world, PutRequest { ignore_lease: true, lease: 1, ..Default::default() });
-    assert_eq!(both, failure(3, "etcdserver: lease is provided"));
+    assert_eq!(both, failure(Code::InvalidArgument, "etcdserver: lease is provided"));
     let nameless = world.call::<PutResponse>("/etcdserverpb.KV/Put", &PutRequest::default());
-    assert_eq!(nameless, failure(3, "etcdserver: key is not provided"));
+    assert_eq!(nameless, failure(Code::InvalidArgument, "etcdserver: key is not provided"));
 }
 
 #[test]
@@ -173,13 +179,13 @@ fn the_compacted_revision_can_be_read_but_none_before_it() {
         let request = CompactionRequest { revision, physical: true };
         world.call::<CompactionResponse>("/etcdserverpb.KV/Compact", &request).map(|response| response.header.is_some())
     };
-    let future = failure(11, "etcdserver: mvcc: required revision is a future revision");
+    let future = failure(Code::OutOfRange, "etcdserver: mvcc: required revision is a future revision");
     assert_eq!(compact(&mut world, 6), future);
     assert_eq!(compact(&mut world, 4), Ok(true));
     let compacted = "etcdserver: mvcc: required revision has been compacted";
-    assert_eq!(compact(&mut world, 4), failure(11, compacted));
+    assert_eq!(compact(&mut world, 4), failure(Code::OutOfRange, compacted));
     assert_eq!(world.range(&RangeRequest { revision: 4, ..all() }).unwrap().kvs.len(), 1);
-    assert_eq!(world.range(&RangeRequest { revision: 3, ..all() }), failure(11, compacted));
+    assert_eq!(world.range(&RangeRequest { revision: 3, ..all() }), failure(Code::OutOfRange, compacted));
     assert!(world.range(&RangeRequest { revision: 6, ..all() }).is_err());
 }
 
@@ -194,7 +200,7 @@ fn values_and_requests_may_be_as_large_as_in_etcd() {
     assert_eq!(put(&mut world, VALUE_MAX), Ok(()));
     let read = world.range(&RangeRequest { key: bytes("a"), ..Default::default() }).unwrap();
     assert_eq!(read.kvs[0].value.len(), VALUE_MAX);
-    assert_eq!(put(&mut world, VALUE_MAX + 1), failure(3, "etcdserver: request is too large"));
+    assert_eq!(put(&mut world, VALUE_MAX + 1), failure(Code::InvalidArgument, "etcdserver: request is too large"));
     let error = "grpc: received message larger than max (2097160 vs. 2097152)";
-    assert_eq!(put(&mut world, 2 << 20), failure(8, error));
+    assert_eq!(put(&mut world, 2 << 20), failure(Code::ResourceExhausted, error));
 }

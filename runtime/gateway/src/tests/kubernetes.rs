@@ -4,14 +4,17 @@
 //! of one revision, watches from that revision on, and compacts the history by turns with other API servers.
 
 use super::{World, bytes, failure, keys::keys};
-use crate::messages::etcdserverpb::{
-    CompactionRequest, CompactionResponse, Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseGrantResponse,
-    PutRequest, RangeRequest, RangeResponse, RequestOp, StatusRequest, StatusResponse, TxnRequest, TxnResponse,
-    WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
-    compare::{CompareResult, CompareTarget, TargetUnion},
-    request_op::Request,
-    response_op::Response,
-    watch_request::RequestUnion,
+use crate::{
+    Code,
+    messages::etcdserverpb::{
+        CompactionRequest, CompactionResponse, Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseGrantResponse,
+        PutRequest, RangeRequest, RangeResponse, RequestOp, StatusRequest, StatusResponse, TxnRequest, TxnResponse,
+        WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
+        compare::{CompareResult, CompareTarget, TargetUnion},
+        request_op::Request,
+        response_op::Response,
+        watch_request::RequestUnion,
+    },
 };
 use iosdb_core::time::Span;
 
@@ -119,7 +122,7 @@ fn api_servers_compact_by_turns() {
     assert_eq!(compacted.header.unwrap().revision, 4);
     assert_eq!(page(&mut world, PODS.0, 3).unwrap().count, 1);
     let text = "etcdserver: mvcc: required revision has been compacted";
-    assert_eq!(page(&mut world, PODS.0, 2).map(drop), failure(11, text));
+    assert_eq!(page(&mut world, PODS.0, 2).map(drop), failure(Code::OutOfRange, text));
 }
 
 #[test]

@@ -1,10 +1,13 @@
 //! Leases, and the streams that keep them.
 
 use super::{World, bytes, failure};
-use crate::messages::etcdserverpb::{
-    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest,
-    LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
-    PutRequest, PutResponse, RangeRequest,
+use crate::{
+    Code,
+    messages::etcdserverpb::{
+        LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest,
+        LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+        PutRequest, PutResponse, RangeRequest,
+    },
 };
 use iosdb_core::time::Span;
 
@@ -27,8 +30,8 @@ fn grants_choose_an_id_and_raise_a_short_time() {
     assert!(chosen.id > 0 && chosen.ttl == 1, "{chosen:?}");
     assert_eq!(chosen.header.unwrap().revision, 1, "a lease makes no revision");
     assert_eq!(grant(&mut world, 10, 7).unwrap().id, 7);
-    assert_eq!(grant(&mut world, 10, 7), failure(9, "etcdserver: lease already exists"));
-    assert_eq!(grant(&mut world, 9_000_000_001, 0), failure(11, "etcdserver: too large lease TTL"));
+    assert_eq!(grant(&mut world, 10, 7), failure(Code::FailedPrecondition, "etcdserver: lease already exists"));
+    assert_eq!(grant(&mut world, 9_000_000_001, 0), failure(Code::OutOfRange, "etcdserver: too large lease TTL"));
     let leases: LeaseLeasesResponse = world.call("/etcdserverpb.Lease/LeaseLeases", &LeaseLeasesRequest {}).unwrap();
     assert_eq!(leases.leases.iter().map(|lease| lease.id).collect::<Vec<_>>(), [7, chosen.id]);
 }
@@ -51,9 +54,9 @@ fn the_keys_of_a_lease_end_with_it_at_one_revision() {
     let rest = world.range(&all).unwrap();
     assert_eq!((rest.count, rest.header.unwrap().revision), (1, 6));
     let not_found = "etcdserver: requested lease not found";
-    assert_eq!(attach(&mut world, "a", 7), failure(5, not_found));
+    assert_eq!(attach(&mut world, "a", 7), failure(Code::NotFound, not_found));
     let revoked = world.call::<LeaseRevokeResponse>("/etcdserverpb.Lease/LeaseRevoke", &LeaseRevokeRequest { id: 7 });
-    assert_eq!(revoked, failure(5, not_found));
+    assert_eq!(revoked, failure(Code::NotFound, not_found));
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use super::{CONNECTION, World, bytes, failure};
 use crate::{
-    Limits,
+    Code, Limits,
     client::Client,
     messages::etcdserverpb::{
         RangeRequest, RequestOp, TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest, request_op::Request,
@@ -109,12 +109,12 @@ fn a_reply_that_is_too_long_ends_its_call_and_not_the_connection() {
     (0..10).for_each(|number| put(&mut world, &number.to_string(), MIB));
     let range = |end: &str| RangeRequest { key: bytes("0"), range_end: bytes(end), ..Default::default() };
     let too_long = "the reply has more than 2 MiB; read fewer keys at once, by a limit";
-    assert_eq!(world.range(&range("\0")), failure(8, too_long));
+    assert_eq!(world.range(&range("\0")), failure(Code::ResourceExhausted, too_long));
     assert_eq!(world.range(&range("2")).unwrap().kvs.len(), 2);
     let operation = |_| RequestOp { request: Some(Request::RequestRange(range("2"))) };
     let transaction = TxnRequest { success: (0..4).map(operation).collect(), ..Default::default() };
     let response = world.call::<TxnResponse>("/etcdserverpb.KV/Txn", &transaction);
-    assert_eq!(response, failure(8, too_long), "all ranges are part of one reply");
+    assert_eq!(response, failure(Code::ResourceExhausted, too_long), "all ranges are part of one reply");
     assert_eq!(world.gateway.take_closed(), []);
 }
 

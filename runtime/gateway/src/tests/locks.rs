@@ -1,13 +1,16 @@
 //! Locks and elections for clients without a recipe of their own.
 
 use super::{Client, World, bytes, failure};
-use crate::messages::{
-    etcdserverpb::{LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest, LeaseRevokeResponse, RangeRequest},
-    v3electionpb::{
-        CampaignRequest, CampaignResponse, LeaderRequest, LeaderResponse, ProclaimRequest, ProclaimResponse,
-        ResignRequest, ResignResponse,
+use crate::{
+    Code,
+    messages::{
+        etcdserverpb::{LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest, LeaseRevokeResponse, RangeRequest},
+        v3electionpb::{
+            CampaignRequest, CampaignResponse, LeaderRequest, LeaderResponse, ProclaimRequest, ProclaimResponse,
+            ResignRequest, ResignResponse,
+        },
+        v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse},
     },
-    v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse},
 };
 use iosdb_core::{service::Access, time::Span};
 use iosdb_store::{Operation, codec::encode_list};
@@ -92,7 +95,7 @@ fn a_leader_is_observed_until_it_resigns() {
         let leader = world.call::<LeaderResponse>("/v3electionpb.Election/Leader", &LeaderRequest { name: name() });
         leader.map(|leader| leader.kv.unwrap().value)
     };
-    assert_eq!(leader(&mut world), failure(2, "election: no leader"));
+    assert_eq!(leader(&mut world), failure(Code::Unknown, "election: no leader"));
     let mut observer = world.open("/v3electionpb.Election/Observe", &[]);
     observer.send(&LeaderRequest { name: name() });
     let mut observed =
@@ -113,7 +116,7 @@ fn a_leader_is_observed_until_it_resigns() {
         let resign = ResignRequest { leader: Some(key.clone()) };
         assert!(world.call::<ResignResponse>("/v3electionpb.Election/Resign", &resign).is_ok());
     }
-    assert_eq!(proclaim(&mut world), failure(2, "election: not leader"));
+    assert_eq!(proclaim(&mut world), failure(Code::Unknown, "election: not leader"));
     assert!(leader(&mut world).is_err());
 }
 
@@ -135,7 +138,7 @@ fn unlock(world: &mut World, key: &str) {
 fn lock_fails_without_its_lease_or_key() {
     let mut world = world();
     let refused = world.call::<LockResponse>("/v3lockpb.Lock/Lock", &lock(0xd));
-    assert_eq!(refused, failure(5, "etcdserver: requested lease not found"));
+    assert_eq!(refused, failure(Code::NotFound, "etcdserver: requested lease not found"));
     world.call::<LockResponse>("/v3lockpb.Lock/Lock", &lock(0xa)).unwrap();
     let waiting = [0xb, 0xc].map(|lease| queue(&mut world, "/v3lockpb.Lock/Lock", &lock(lease)));
     world.call::<LeaseRevokeResponse>("/etcdserverpb.Lease/LeaseRevoke", &LeaseRevokeRequest { id: 0xb }).unwrap();
@@ -143,7 +146,7 @@ fn lock_fails_without_its_lease_or_key() {
     unlock(&mut world, "m/a");
     for mut call in waiting {
         assert_eq!(call.next::<LockResponse>(&mut world), None);
-        assert_eq!(call.failure(), Some((2, "mutex: session is expired".to_owned())));
+        assert_eq!(call.failure(), Some((Code::Unknown, "mutex: session is expired".to_owned())));
     }
 }
 

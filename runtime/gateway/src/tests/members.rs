@@ -1,9 +1,12 @@
 //! The service `Cluster`.
 
 use super::{Failure, World, failure};
-use crate::messages::etcdserverpb::{
-    Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest,
-    MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse,
+use crate::{
+    Code,
+    messages::etcdserverpb::{
+        Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest,
+        MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse,
+    },
 };
 use iosdb_core::{
     configuration::ConfigurationDraft,
@@ -75,11 +78,20 @@ fn members_are_named_by_addresses_that_clients_can_reach() {
 fn a_member_is_added_once_it_has_joined() {
     let mut world = World::new();
     let (code, text) = add(&mut world, "http://h7:1", false).unwrap_err();
-    assert!(code == 9 && text.ends_with("ios serve --id 4 --config ios.toml --data DIR --join h0:2"), "{text}");
-    assert_eq!(add(&mut world, "h3", false), failure(3, "etcdserver: given member URLs are invalid"));
+    assert!(
+        code == Code::FailedPrecondition && text.ends_with("ios serve --id 4 --config ios.toml --data DIR --join h0:2"),
+        "{text}"
+    );
+    assert_eq!(
+        add(&mut world, "h3", false),
+        failure(Code::InvalidArgument, "etcdserver: given member URLs are invalid")
+    );
     assert_eq!(add(&mut world, "http://h3:1", true).unwrap(), "4? in 1234?");
     assert_eq!(add(&mut world, "http://h3:1", false).unwrap(), "4 in 1234");
-    assert_eq!(add(&mut world, "http://h3:1", false), failure(9, "etcdserver: Peer URLs already exists"));
+    assert_eq!(
+        add(&mut world, "http://h3:1", false),
+        failure(Code::FailedPrecondition, "etcdserver: Peer URLs already exists")
+    );
 }
 
 #[test]
@@ -90,14 +102,14 @@ fn members_are_promoted_moved_and_removed_by_their_ids() {
         promoted.map(|promoted: MemberPromoteResponse| ids(&promoted.members))
     };
     assert_eq!(promote(4).unwrap(), "1234");
-    assert_eq!(promote(4), failure(9, "etcdserver: can only promote a learner member"));
+    assert_eq!(promote(4), failure(Code::FailedPrecondition, "etcdserver: can only promote a learner member"));
     let mut update = |url: &str| {
         let request = MemberUpdateRequest { id: 1, peer_ur_ls: vec![url.to_owned()] };
         let updated = world.call("/etcdserverpb.Cluster/MemberUpdate", &request);
         updated.map(|updated: MemberUpdateResponse| updated.members[0].peer_ur_ls.concat())
     };
     assert_eq!(update("http://h9:1").unwrap(), "http://h9:1");
-    assert_eq!(update("http://h1:1"), failure(9, "n0 and n1 would both have the address h1:1"));
+    assert_eq!(update("http://h1:1"), failure(Code::FailedPrecondition, "n0 and n1 would both have the address h1:1"));
     for (url, why) in [
         ("http://0.0.0.0:1", "nobody can connect to it"),
         ("http://h9:0", "port 0"),
@@ -107,12 +119,12 @@ fn members_are_promoted_moved_and_removed_by_their_ids() {
         ("http://h0:2379", "serves clients there"),
     ] {
         let (code, text) = update(url).unwrap_err();
-        assert!(code == 3 && text.contains(why), "{url}: {text}");
+        assert!(code == Code::InvalidArgument && text.contains(why), "{url}: {text}");
     }
     let mut remove = |id| {
         let removed = world.call("/etcdserverpb.Cluster/MemberRemove", &MemberRemoveRequest { id });
         removed.map(|removed: MemberRemoveResponse| ids(&removed.members))
     };
     assert_eq!(remove(2).unwrap(), "134");
-    assert_eq!(remove(2), failure(5, "etcdserver: member not found"));
+    assert_eq!(remove(2), failure(Code::NotFound, "etcdserver: member not found"));
 }

@@ -13,7 +13,7 @@ mod transport;
 mod watches;
 
 use crate::{
-    Gateway, Limits, MemberStatus,
+    Code, Gateway, Limits, MemberStatus,
     client::{self, CallError},
     messages::etcdserverpb::{PutRequest, PutResponse, RangeRequest, RangeResponse},
     sessions::DIRECT,
@@ -65,7 +65,7 @@ struct World {
 }
 
 /// The code and the text of a failed call.
-type Failure = (i32, String);
+type Failure = (Code, String);
 
 impl World {
     fn new() -> Self {
@@ -380,6 +380,6 @@ impl Client {
     }
 }
 
-fn failure<T>(code: i32, text: &str) -> Result<T, Failure> {
+fn failure<T>(code: Code, text: &str) -> Result<T, Failure> {
     Err((code, text.to_owned()))
 }

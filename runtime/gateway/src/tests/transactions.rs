@@ -1,11 +1,14 @@
 //! Transactions, and what is refused before anything is evaluated.
 
 use super::{Failure, World, bytes, failure};
-use crate::messages::etcdserverpb::{
-    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, ResponseOp, TxnRequest, TxnResponse,
-    compare::{CompareResult, CompareTarget, TargetUnion},
-    request_op::Request,
-    response_op::Response,
+use crate::{
+    Code,
+    messages::etcdserverpb::{
+        Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, ResponseOp, TxnRequest, TxnResponse,
+        compare::{CompareResult, CompareTarget, TargetUnion},
+        request_op::Request,
+        response_op::Response,
+    },
 };
 
 fn op(request: Request) -> RequestOp {
@@ -88,7 +91,7 @@ fn the_compares_of_nested_transactions_see_the_state_before() {
 
 #[test]
 fn a_key_is_written_once_in_each_branch() {
-    let duplicate = failure(3, "etcdserver: duplicate key given in txn request");
+    let duplicate = failure(Code::InvalidArgument, "etcdserver: duplicate key given in txn request");
     let mut world = World::new();
     for refused in [
         vec![put("a"), put("a")],
@@ -112,7 +115,7 @@ fn invalid_transactions_have_the_errors_of_etcd() {
     let mut world = World::new();
     let many = |count| then((0..count).map(|number| put(&format!("{number}"))).collect());
     assert!(execute(&mut world, &many(128)).is_ok());
-    let too_many = failure(3, "etcdserver: too many operations in txn request");
+    let too_many = failure(Code::InvalidArgument, "etcdserver: too many operations in txn request");
     assert_eq!(execute(&mut world, &many(129)), too_many);
     let nested_too_many = then(vec![op(Request::RequestTxn(many(128)))]);
     assert_eq!(execute(&mut world, &nested_too_many), too_many);
@@ -123,13 +126,13 @@ fn invalid_transactions_have_the_errors_of_etcd() {
     };
     assert_eq!(execute(&mut world, &lists(10, 13)), too_many);
     assert!(execute(&mut world, &lists(10, 12)).is_ok());
-    let no_key = failure(3, "etcdserver: key is not provided");
+    let no_key = failure(Code::InvalidArgument, "etcdserver: key is not provided");
     assert_eq!(execute(&mut world, &then(vec![get("")])), no_key);
     assert_eq!(execute(&mut world, &then(vec![delete("", "b")])), no_key);
     let compare = vec![Compare::default()];
     assert_eq!(execute(&mut world, &TxnRequest { compare, ..Default::default() }), no_key);
     let empty = then(vec![RequestOp { request: None }]);
-    assert_eq!(execute(&mut world, &empty), failure(3, "etcdserver: key not found"));
+    assert_eq!(execute(&mut world, &empty), failure(Code::InvalidArgument, "etcdserver: key not found"));
 }
 
 #[test]

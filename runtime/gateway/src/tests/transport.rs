@@ -2,6 +2,7 @@
 
 use super::{CONNECTION, World, bytes, failure};
 use crate::{
+    Code,
     messages::etcdserverpb::{
         HashKvRequest, HashKvResponse, MemberAddRequest, MemberAddResponse, MoveLeaderRequest, MoveLeaderResponse,
         PutRequest, PutResponse, RangeRequest, RangeResponse, SnapshotRequest, SnapshotResponse, StatusRequest,
@@ -34,9 +35,9 @@ fn bytes_may_arrive_one_by_one() {
 fn invalid_messages_end_their_call_only() {
     let mut world = World::new();
     let cases = [
-        (vec![1, 0, 0, 0, 0], 13, "grpc: compressed flag set with identity or empty encoding"),
-        (vec![0, 0, 32, 0, 1], 8, "grpc: received message larger than max (2097153 vs. 2097152)"),
-        (vec![0, 0, 0, 0, 1, 0xff], 13, "the message cannot be decoded"),
+        (vec![1, 0, 0, 0, 0], Code::Internal, "grpc: compressed flag set with identity or empty encoding"),
+        (vec![0, 0, 32, 0, 1], Code::ResourceExhausted, "grpc: received message larger than max (2097153 vs. 2097152)"),
+        (vec![0, 0, 0, 0, 1, 0xff], Code::Internal, "the message cannot be decoded"),
     ];
     for (message, code, text) in cases {
         let mut call = world.open("/etcdserverpb.KV/Range", &[]);
@@ -76,7 +77,7 @@ fn an_unknown_outcome_is_reported_as_a_timeout() {
     assert_eq!(call.next::<PutResponse>(&mut world), None);
     world.wait(Span::secs(7));
     assert_eq!(call.next::<PutResponse>(&mut world), None);
-    assert_eq!(call.failure(), Some((14, "etcdserver: request timed out".to_owned())));
+    assert_eq!(call.failure(), Some((Code::Unavailable, "etcdserver: request timed out".to_owned())));
 }
 
 #[test]
@@ -90,7 +91,7 @@ fn clients_that_require_a_leader_get_an_error_without_one() {
     world.run();
     let mut refused = world.open(watch, &[("hasleader", "true")]);
     assert_eq!(refused.next::<StatusResponse>(&mut world), None);
-    let no_leader = Some((14, "etcdserver: no leader".to_owned()));
+    let no_leader = Some((Code::Unavailable, "etcdserver: no leader".to_owned()));
     assert_eq!(refused.failure(), no_leader);
     world.wait(Span::secs(2));
     assert_eq!((running.next::<StatusResponse>(&mut world), running.failure()), (None, None));
@@ -125,7 +126,7 @@ fn the_leadership_moves_to_a_member_by_its_id() {
         let request = MoveLeaderRequest { target_id };
         world.call::<MoveLeaderResponse>("/etcdserverpb.Maintenance/MoveLeader", &request).map(|_| ())
     };
-    assert_eq!(transfer(&mut world, 9), failure(9, "etcdserver: bad leader transferee"));
+    assert_eq!(transfer(&mut world, 9), failure(Code::FailedPrecondition, "etcdserver: bad leader transferee"));
     assert_eq!(transfer(&mut world, 3), Ok(()));
     assert_eq!(status(&mut world).leader, 3);
 }
@@ -134,8 +135,11 @@ fn the_leadership_moves_to_a_member_by_its_id() {
 fn what_is_missing_says_so() {
     let mut world = World::new();
     let mut call = |path| world.call::<MemberAddResponse>(path, &MemberAddRequest::default()).unwrap_err();
-    assert_eq!(call("/etcdserverpb.Auth/UserAdd"), (9, "etcdserver: authentication is not enabled".to_owned()));
-    assert_eq!(call("/etcdserverpb.KV/Unheard").0, 12);
+    assert_eq!(
+        call("/etcdserverpb.Auth/UserAdd"),
+        (Code::FailedPrecondition, "etcdserver: authentication is not enabled".to_owned())
+    );
+    assert_eq!(call("/etcdserverpb.KV/Unheard").0, Code::Unimplemented);
     assert!(world.call::<()>("/etcdserverpb.Auth/AuthDisable", &()).is_ok(), "it is off already");
 }
 
@@ -216,7 +220,10 @@ fn the_health_service_follows_readiness() {
         watch.next::<HealthCheckResponse>(world).map(|response| response.status)
     };
     assert_eq!((next(&mut world), next(&mut world)), (Some(1), None));
-    assert_eq!((check(&mut world, ""), check(&mut world, "other")), (Ok(1), failure(5, "unknown service")));
+    assert_eq!(
+        (check(&mut world, ""), check(&mut world, "other")),
+        (Ok(1), failure(Code::NotFound, "unknown service"))
+    );
     world.leader = None;
     assert_eq!((check(&mut world, ""), check(&mut world, "liveness"), next(&mut world)), (Ok(2), Ok(1), Some(2)));
     let list: HealthListResponse = world.call("/grpc.health.v1.Health/List", &()).unwrap();
@@ -257,10 +264,10 @@ fn bad_compressed_messages_are_refused() {
     let mut damaged = gzipped(b"\x0a\x01a");
     *damaged.last_mut().unwrap() ^= 1;
     for (encoding, message, code, words) in [
-        ("gzip", gzipped(&vec![0; (2 << 20) + 1]), 8, "after decompression larger than max"),
-        ("gzip", damaged, 13, "failed to decompress"),
-        ("gzip", gzipped(b"")[..9].to_vec(), 13, "ends within a message"),
-        ("snappy", gzipped(b""), 12, "not installed for grpc-encoding \"snappy\""),
+        ("gzip", gzipped(&vec![0; (2 << 20) + 1]), Code::ResourceExhausted, "after decompression larger than max"),
+        ("gzip", damaged, Code::Internal, "failed to decompress"),
+        ("gzip", gzipped(b"")[..9].to_vec(), Code::Internal, "ends within a message"),
+        ("snappy", gzipped(b""), Code::Unimplemented, "not installed for grpc-encoding \"snappy\""),
     ] {
         let mut call = world.open("/etcdserverpb.KV/Put", &[("grpc-encoding", encoding)]);
         call.send_bytes(message);
@@ -296,6 +303,6 @@ fn a_learner_refuses_what_it_cannot_serve() {
     world.role = Role::Learner;
     let mut read = |serializable| world.range(&RangeRequest { key: bytes("a"), serializable, ..Default::default() });
     assert!(read(true).is_ok());
-    assert_eq!(read(false), failure(14, "etcdserver: rpc not supported for learner"));
+    assert_eq!(read(false), failure(Code::Unavailable, "etcdserver: rpc not supported for learner"));
     assert!(world.call::<StatusResponse>("/etcdserverpb.Maintenance/Status", &StatusRequest {}).unwrap().is_learner);
 }
