@@ -1,7 +1,7 @@
 //! A blocking gRPC client of one server, which is Ios or etcd.
 
 use crate::fixture::{TIMEOUT, connect};
-use iosdb_gateway::client::{Call, CallError, Client};
+use iosdb_gateway::client::{CallError, Client, ClientCall};
 use prost::Message;
 use std::{
     io::{ErrorKind, Read, Write},
@@ -24,7 +24,7 @@ impl Server {
         Self { socket, client: Client::new(&format!("http://{address}")), buffer: vec![0; 1 << 16] }
     }
 
-    pub fn open(&mut self, method: &str) -> Call {
+    pub fn open(&mut self, method: &str) -> ClientCall {
         loop {
             match self.client.open(&format!("/etcdserverpb.{method}"), &[]).unwrap() {
                 Some(call) => return call,

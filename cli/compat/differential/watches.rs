@@ -3,7 +3,7 @@
 use super::{Comparison, server::Server, without_identity};
 use crate::fixture::TIMEOUT;
 use iosdb_gateway::{
-    client::Call,
+    client::ClientCall,
     messages::{
         etcdserverpb::{
             WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
@@ -22,7 +22,7 @@ use std::{
 pub const PROGRESS: RequestUnion = RequestUnion::ProgressRequest(WatchProgressRequest {});
 
 pub struct Stream {
-    call: Call,
+    call: ClientCall,
     /// Responses that create or cancel a watch.
     controls: VecDeque<WatchResponse>,
     /// The events of each watch since the last barrier, and the number of their responses.

@@ -8,10 +8,10 @@
 //! If a compaction or a broken connection hides changes from the watch, another copy finds them.
 //!
 //! The revisions of Ios begin far above those of etcd, and older ones are compacted. So a client that switches with a
-//! revision of etcd in its memory is told to read again. It cannot take a key for unchanged by mistake.
+//! revision of etcd in its memory gets an error and reads again. It cannot take a key for unchanged by mistake.
 
 mod export;
-mod source;
+mod client;
 mod stream;
 
 pub use export::export;
@@ -25,6 +25,7 @@ use crate::{
     signals,
 };
 use bytes::Bytes;
+use client::{EtcdClient, FIRST_KEY};
 use iosdb_core::{
     ids::{LeaseId, Revision},
     service::Access,
@@ -44,7 +45,6 @@ use signal_hook::{
     consts::{SIGINT, SIGTERM},
     flag,
 };
-use source::{FIRST, Source};
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     sync::{
@@ -55,49 +55,49 @@ use std::{
 };
 
 /// The distance between the revisions of etcd and those of Ios. Etcd cannot make as many during an import.
-const ABOVE: i64 = 1_000_000_000_000;
+const REVISION_OFFSET: i64 = 1_000_000_000_000;
 /// Changes of several revisions are written together up to this many bytes.
-const TOGETHER: usize = 400 << 10;
+const BATCH_BYTES: usize = 400 << 10;
 /// Bytes of an operation in a request, without its key and value.
 const OPERATION_BYTES: usize = 32;
 /// Leases in one request.
-const REFRESHED_TOGETHER: usize = 10_000;
-/// The longest time between two looks at the leases of etcd.
-const LEASES_EVERY: Span = Span::secs(1);
+const REFRESH_BATCH: usize = 10_000;
+/// The longest time between two reads of the leases of etcd.
+const LEASE_SYNC_INTERVAL: Span = Span::secs(1);
 /// How long nothing may be written to etcd before the end.
-const QUIET: Span = Span::secs(1);
+const QUIET_PERIOD: Span = Span::secs(1);
 /// How often the stores are compared, at the beginning and at the end, before the import gives up.
 const COMPARISONS_MAX: usize = 5;
 /// Pause before another attempt to connect.
-const AGAIN_AFTER: Duration = Duration::from_secs(1);
+const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
 /// The value and the lease of a key after a change, or `None` if it is deleted.
-type State = Option<(Bytes, LeaseId)>;
-type Changes = BTreeMap<Bytes, State>;
+type KeyState = Option<(Bytes, LeaseId)>;
+type Changes = BTreeMap<Bytes, KeyState>;
 
-/// Why copying or following has stopped.
-enum Stop {
+/// Why copying or following has failed.
+enum CopyError {
     /// Something is missing: a compacted revision, or a lease that has ended in Ios only. Another copy finds it.
-    Behind,
+    Stale,
     /// A server does not answer. Another attempt may help.
-    Lost(Failure),
-    Failed(Failure),
+    Unreachable(Failure),
+    Fatal(Failure),
 }
 
-impl From<CallError> for Stop {
+impl From<CallError> for CopyError {
     fn from(error: CallError) -> Self {
         match error.is_compacted() {
-            true => Stop::Behind,
-            false => Stop::Lost(Failure::new(Exit::Unreachable, format!("etcd: {error}"))),
+            true => CopyError::Stale,
+            false => CopyError::Unreachable(Failure::new(Exit::Unreachable, format!("etcd: {error}"))),
         }
     }
 }
 
-impl Stop {
+impl CopyError {
     fn failure(self) -> Failure {
         match self {
-            Stop::Behind => Failure::new(Exit::NotDone, "etcd forgets its revisions before they are copied"),
-            Stop::Lost(failure) | Stop::Failed(failure) => failure,
+            CopyError::Stale => Failure::new(Exit::NotDone, "etcd forgets its revisions before they are copied"),
+            CopyError::Unreachable(failure) | CopyError::Fatal(failure) => failure,
         }
     }
 }
@@ -113,7 +113,7 @@ struct Copied {
 
 struct Import<'c> {
     connection: &'c mut Connection,
-    source: Source,
+    source: EtcdClient,
     /// The leases of etcd that exist in Ios too, with their times to live.
     leases: BTreeMap<LeaseId, Span>,
     refresh_at: Time,
@@ -130,34 +130,34 @@ pub fn import(
     replace: bool,
 ) -> Result<Exit, Failure> {
     let tls = stream::tls(url, etcd)?;
-    let connect = || Source::connect(url, &tls, global.timeout).map_err(Stop::from);
-    let source = connect().map_err(Stop::failure)?;
+    let connect = || EtcdClient::connect(url, &tls, global.timeout).map_err(CopyError::from);
+    let source = connect().map_err(CopyError::failure)?;
     let (leases, refresh_at, revision) = (BTreeMap::new(), Time::ZERO, Revision(0));
     let mut import = Import { connection, source, leases, refresh_at, revision };
-    import.begin(replace).map_err(Stop::failure)?;
+    import.begin(replace).map_err(CopyError::failure)?;
     let advice = |failure: Failure| {
         let why = format!("{failure}; to go on from here, repeat the command with --replace");
         Failure::new(failure.exit, why)
     };
-    let copied = import.copy_at_last().map_err(|stop| advice(stop.failure()))?;
-    let is_over = end_by_signal()?;
+    let copied = import.copy_with_retries().map_err(|error| advice(error.failure()))?;
+    let is_interrupted = interrupt_flag()?;
     let Copied { keys, revision, .. } = copied;
     notice(format_args!("{keys} keys are copied, as of revision {revision} of etcd; changes follow as they come"));
     notice("to switch: stop the programs that write to etcd, press Ctrl-C here, and wait for the last line");
-    let (mut next, mut trouble) = (Ok(copied), String::new());
-    while !is_over.load(Ordering::Relaxed) {
-        let followed = next.and_then(|copied| import.follow(copied.revision, &is_over));
+    let (mut next, mut last_error) = (Ok(copied), String::new());
+    while !is_interrupted.load(Ordering::Relaxed) {
+        let followed = next.and_then(|copied| import.follow(copied.revision, &is_interrupted));
         match followed {
             Ok(()) => break,
-            Err(Stop::Behind) => {}
-            Err(Stop::Failed(failure)) => return Err(advice(failure)),
-            Err(Stop::Lost(failure)) => {
-                if trouble != failure.message {
+            Err(CopyError::Stale) => {}
+            Err(CopyError::Fatal(failure)) => return Err(advice(failure)),
+            Err(CopyError::Unreachable(failure)) => {
+                if last_error != failure.message {
                     notice(format_args!("{failure}; trying again"));
-                    trouble = failure.message;
+                    last_error = failure.message;
                 }
                 #[expect(clippy::disallowed_methods, reason = "this process has nothing else to do")]
-                std::thread::sleep(AGAIN_AFTER);
+                std::thread::sleep(RECONNECT_DELAY);
                 if let Ok(source) = connect() {
                     import.source = source;
                 }
@@ -165,20 +165,20 @@ pub fn import(
         }
         next = import.copy();
     }
-    let copied = import.finish().map_err(|stop| advice(stop.failure()))?;
+    let copied = import.finish().map_err(|error| advice(error.failure()))?;
     print(global, &copied, &import)?;
     Ok(Exit::Ok)
 }
 
 /// A flag that is set by the first signal to end. The second one ends this program at once.
-fn end_by_signal() -> Result<Arc<AtomicBool>, Failure> {
-    let is_over = Arc::new(AtomicBool::new(false));
+fn interrupt_flag() -> Result<Arc<AtomicBool>, Failure> {
+    let is_interrupted = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM].into_iter().filter(|signal| !signals::is_ignored(*signal)) {
-        let registered = flag::register_conditional_default(signal, is_over.clone());
-        let registered = registered.and_then(|_| flag::register(signal, is_over.clone()));
+        let registered = flag::register_conditional_default(signal, is_interrupted.clone());
+        let registered = registered.and_then(|_| flag::register(signal, is_interrupted.clone()));
         registered.map_err(|error| Failure::system("handle signals", error))?;
     }
-    Ok(is_over)
+    Ok(is_interrupted)
 }
 
 fn print(global: &Global, copied: &Copied, import: &Import<'_>) -> Result<(), Failure> {
@@ -200,33 +200,33 @@ fn print(global: &Global, copied: &Copied, import: &Import<'_>) -> Result<(), Fa
 
 impl Import<'_> {
     /// Raises the revision of Ios, if nothing is lost there.
-    fn begin(&mut self, replace: bool) -> Result<(), Stop> {
+    fn begin(&mut self, replace: bool) -> Result<(), CopyError> {
         let all = request(&[Operation::count(Keys::ALL)]);
         let found = self.ask(Access::Read, all)?;
-        let keys = found_in(&found.reply).map_err(Stop::Failed)?.count;
+        let keys = found_in(&found.reply).map_err(CopyError::Fatal)?.count;
         if keys > 0 && !replace {
             let why = format!(
                 "nothing was written: Ios has {keys} keys; to delete those that etcd does not have, add --replace"
             );
-            return Err(Stop::Failed(Failure::new(Exit::NotDone, why)));
+            return Err(CopyError::Fatal(Failure::new(Exit::NotDone, why)));
         }
-        let revision = Revision((self.source.revision()? + ABOVE) as u64);
+        let revision = Revision((self.source.revision()? + REVISION_OFFSET) as u64);
         let raised = self.ask(Access::Write, request(&[Operation::Raise { revision }]))?;
         // This revision may be compacted already.
         self.ask(Access::Write, request(&[Operation::Compact { revision: raised.revision }])).map(drop)
     }
 
-    fn ask(&mut self, access: Access, request: Bytes) -> Result<Answer, Stop> {
-        let (answer, _) = ask_again(self.connection, access, &request).map_err(Stop::Lost)?;
+    fn ask(&mut self, access: Access, request: Bytes) -> Result<Answer, CopyError> {
+        let (answer, _) = ask_again(self.connection, access, &request).map_err(CopyError::Unreachable)?;
         self.revision = answer.revision;
         Ok(answer)
     }
 
     /// Copies until no compaction interferes.
-    fn copy_at_last(&mut self) -> Result<Copied, Stop> {
+    fn copy_with_retries(&mut self) -> Result<Copied, CopyError> {
         for _ in 1..COMPARISONS_MAX {
             match self.copy() {
-                Err(Stop::Behind) => {}
+                Err(CopyError::Stale) => {}
                 copied => return copied,
             }
         }
@@ -234,23 +234,23 @@ impl Import<'_> {
     }
 
     /// Makes Ios equal to etcd as it is now.
-    fn copy(&mut self) -> Result<Copied, Stop> {
+    fn copy(&mut self) -> Result<Copied, CopyError> {
         let revision = self.source.revision()?;
         let mut copied = Copied { revision, keys: 0, changed: 0 };
-        let mut theirs: VecDeque<KeyValue> = VecDeque::new();
-        let (mut from, mut more) = (FIRST, true);
+        let mut in_etcd: VecDeque<KeyValue> = VecDeque::new();
+        let (mut from, mut more) = (FIRST_KEY, true);
         loop {
-            self.keep_leases()?;
-            if theirs.is_empty() && more {
+            self.sync_leases()?;
+            if in_etcd.is_empty() && more {
                 let (page, is_cut) = self.source.page(&from, revision)?;
-                (theirs, more) = (page.into(), is_cut);
+                (in_etcd, more) = (page.into(), is_cut);
             }
             // Everything before this key is known of etcd.
-            let known = theirs.back().filter(|_| more).map(|last| after(&last.key));
-            let (mut own, next) = self.own(&from, known.as_ref())?;
+            let known = in_etcd.back().filter(|_| more).map(|last| after(&last.key));
+            let (mut own, next) = self.ios_page(&from, known.as_ref())?;
             let end = next.or(known);
             let mut changes = Changes::new();
-            while let Some(entry) = theirs.pop_front_if(|entry| end.as_ref().is_none_or(|end| entry.key < *end)) {
+            while let Some(entry) = in_etcd.pop_front_if(|entry| end.as_ref().is_none_or(|end| entry.key < *end)) {
                 copied.keys += 1;
                 let state = state_of(&entry);
                 if own.remove(&entry.key) != Some(state.clone()) {
@@ -268,10 +268,10 @@ impl Import<'_> {
     }
 
     /// The first keys in Ios from `from` on and before `end`, and the key to go on from if these are not all.
-    fn own(&mut self, from: &[u8], end: Option<&Bytes>) -> Result<(Changes, Option<Bytes>), Stop> {
+    fn ios_page(&mut self, from: &[u8], end: Option<&Bytes>) -> Result<(Changes, Option<Bytes>), CopyError> {
         let keys = end.map_or(Keys::From(from), |end| Keys::Between(from, end));
         let answer = self.ask(Access::Read, request(&[Operation::Range(Range::new(keys))]))?;
-        let found = found_in(&answer.reply).map_err(Stop::Failed)?;
+        let found = found_in(&answer.reply).map_err(CopyError::Fatal)?;
         let part = |part: &[u8]| answer.reply.slice_ref(part);
         let state = |value, lease| Some((part(value), lease));
         let own = found.pairs.items().map(|pair| (part(pair.key), state(pair.value, pair.marks.lease)));
@@ -279,12 +279,12 @@ impl Import<'_> {
     }
 
     /// Writes the changes of etcd as they come.
-    fn follow(&mut self, copied: i64, is_over: &AtomicBool) -> Result<(), Stop> {
+    fn follow(&mut self, copied: i64, is_interrupted: &AtomicBool) -> Result<(), CopyError> {
         self.source.watch(copied + 1)?;
         let mut events = Vec::new();
-        while !is_over.load(Ordering::Relaxed) {
-            self.keep_leases()?;
-            let Some(response) = self.source.watched(self.refresh_at)? else { continue };
+        while !is_interrupted.load(Ordering::Relaxed) {
+            self.sync_leases()?;
+            let Some(response) = self.source.next_watch_response(self.refresh_at)? else { continue };
             events.extend(response.events);
             // More events of the last revision may follow.
             let last = events.last().filter(|_| response.fragment).map(revision_of);
@@ -295,12 +295,12 @@ impl Import<'_> {
     }
 
     /// Writes events. Ios never shows a part of a revision, unless that is too long for a request.
-    fn apply(&mut self, events: Vec<Event>) -> Result<(), Stop> {
+    fn apply(&mut self, events: Vec<Event>) -> Result<(), CopyError> {
         let (mut changes, mut length) = (Changes::new(), 0);
         for revision in events.chunk_by(|one, next| revision_of(one) == revision_of(next)) {
             let entries = || revision.iter().filter_map(|event| Some((event.r#type(), event.kv.clone()?)));
             let more: usize = entries().map(|(_, entry)| entry.key.len() + entry.value.len() + OPERATION_BYTES).sum();
-            if length + more > TOGETHER || changes.len() + revision.len() > OPERATIONS_MAX {
+            if length + more > BATCH_BYTES || changes.len() + revision.len() > OPERATIONS_MAX {
                 self.write(&std::mem::take(&mut changes))?;
                 length = 0;
             }
@@ -314,12 +314,12 @@ impl Import<'_> {
     }
 
     /// Writes changes with as few requests as possible.
-    fn write(&mut self, changes: &Changes) -> Result<(), Stop> {
+    fn write(&mut self, changes: &Changes) -> Result<(), CopyError> {
         let named: BTreeSet<LeaseId> = changes.values().flatten().map(|(_, lease)| *lease).collect();
         self.grant(named.into_iter().filter(|lease| *lease != LeaseId::NONE).collect())?;
         let (mut batch, mut operations) = (Vec::new(), 0);
         for (key, state) in changes {
-            let length = check_length(key, state).map_err(Stop::Failed)?;
+            let length = check_length(key, state).map_err(CopyError::Fatal)?;
             if operations == OPERATIONS_MAX || batch.len() + length > Limits::default().request {
                 self.send(std::mem::take(&mut batch))?;
                 operations = 0;
@@ -336,14 +336,14 @@ impl Import<'_> {
         if batch.is_empty() { Ok(()) } else { self.send(batch) }
     }
 
-    fn send(&mut self, batch: Vec<u8>) -> Result<(), Stop> {
+    fn send(&mut self, batch: Vec<u8>) -> Result<(), CopyError> {
         let answer = self.ask(Access::Write, batch.into())?;
         match Reply::decode(&answer.reply) {
             Ok(Reply::Refused(Problem::NoLease(lease))) => {
                 self.leases.remove(&lease);
-                Err(Stop::Behind)
+                Err(CopyError::Stale)
             }
-            Ok(Reply::Refused(problem)) => Err(Stop::Failed(Failure::new(Exit::NotDone, problem.to_string()))),
+            Ok(Reply::Refused(problem)) => Err(CopyError::Fatal(Failure::new(Exit::NotDone, problem.to_string()))),
             _ => Ok(()),
         }
     }
@@ -352,42 +352,42 @@ impl Import<'_> {
 
     /// Refreshes the leases in Ios, as long as they exist in etcd. A lease that has ended there has no keys any more,
     /// and ends here by itself.
-    fn keep_leases(&mut self) -> Result<(), Stop> {
+    fn sync_leases(&mut self) -> Result<(), CopyError> {
         if self.source.now() < self.refresh_at {
             return Ok(());
         }
-        let theirs = self.source.leases()?;
-        self.leases.retain(|lease, _| theirs.contains(lease));
-        self.grant(theirs.into_iter().collect())?;
+        let in_etcd = self.source.leases()?;
+        self.leases.retain(|lease, _| in_etcd.contains(lease));
+        self.grant(in_etcd.into_iter().collect())?;
         let all: Vec<LeaseId> = self.leases.keys().copied().collect();
-        for some in all.chunks(REFRESHED_TOGETHER) {
+        for some in all.chunks(REFRESH_BATCH) {
             let leases = encode_list(some);
             let refresh = request(&[Operation::Refresh { leases: List::new(&leases) }]);
             let answer = self.ask(Access::Write, refresh)?;
-            let Outcome::Refreshed(ttls) = outcome_of(&answer.reply).map_err(Stop::Failed)? else {
-                return Err(Stop::Failed(super::dump::unexpected()));
+            let Outcome::Refreshed(ttls) = outcome_of(&answer.reply).map_err(CopyError::Fatal)? else {
+                return Err(CopyError::Fatal(super::dump::unexpected()));
             };
             let ended: Vec<LeaseId> =
                 some.iter().zip(ttls.items()).filter(|(_, ttl)| *ttl == Span::ZERO).map(|(lease, _)| *lease).collect();
             if !ended.is_empty() {
                 ended.iter().for_each(|lease| _ = self.leases.remove(lease));
-                return Err(Stop::Behind);
+                return Err(CopyError::Stale);
             }
         }
-        self.refresh_at = self.source.now() + LEASES_EVERY;
-        self.refresh_in_time();
+        self.refresh_at = self.source.now() + LEASE_SYNC_INTERVAL;
+        self.schedule_refresh();
         Ok(())
     }
 
     /// Brings the next refresh forward if a lease would end before it.
-    fn refresh_in_time(&mut self) {
+    fn schedule_refresh(&mut self) {
         if let Some(shortest) = self.leases.values().min() {
             self.refresh_at = self.refresh_at.min(self.source.now() + Span(shortest.0 / 3));
         }
     }
 
     /// Creates those of these leases that are missing in Ios, with the ids and times to live that they have in etcd.
-    fn grant(&mut self, mut leases: Vec<LeaseId>) -> Result<(), Stop> {
+    fn grant(&mut self, mut leases: Vec<LeaseId>) -> Result<(), CopyError> {
         leases.retain(|lease| !self.leases.contains_key(lease));
         if leases.is_empty() {
             return Ok(());
@@ -395,40 +395,40 @@ impl Import<'_> {
         let ttls = self.source.ttls(&leases)?;
         let grants = ttls.iter().map(|(lease, ttl)| request(&[Operation::Grant { lease: *lease, ttl: *ttl }]));
         // A refusal means that an interrupted import has created the lease.
-        self.connection.ask_all(Access::Write, grants).map_err(Stop::Lost)?;
+        self.connection.ask_all(Access::Write, grants).map_err(CopyError::Unreachable)?;
         self.leases.extend(ttls);
-        self.refresh_in_time();
+        self.schedule_refresh();
         Ok(())
     }
 
     // ---- The end.
 
     /// Copies until a whole comparison finds no difference, and nothing is written to etcd meanwhile.
-    fn finish(&mut self) -> Result<Copied, Stop> {
+    fn finish(&mut self) -> Result<Copied, CopyError> {
         for _ in 0..COMPARISONS_MAX {
             match self.compare() {
                 Ok(Some(equal)) => return Ok(equal),
-                Ok(None) | Err(Stop::Behind) => {}
-                Err(stop) => return Err(stop),
+                Ok(None) | Err(CopyError::Stale) => {}
+                Err(error) => return Err(error),
             }
         }
         let why = "not safe to switch: programs still write to etcd";
-        Err(Stop::Failed(Failure::new(Exit::NotDone, why)))
+        Err(CopyError::Fatal(Failure::new(Exit::NotDone, why)))
     }
 
     /// Compares both stores, repairs differences, and returns `None` if there were any or if etcd has changed.
-    fn compare(&mut self) -> Result<Option<Copied>, Stop> {
+    fn compare(&mut self) -> Result<Option<Copied>, CopyError> {
         let copied = self.copy()?;
         if copied.changed > 0 {
             return Ok(None);
         }
-        let end = self.source.now() + QUIET;
+        let end = self.source.now() + QUIET_PERIOD;
         while self.source.now() < end {
-            self.keep_leases()?;
+            self.sync_leases()?;
             self.source.wait(end.min(self.refresh_at))?;
         }
         self.refresh_at = Time::ZERO;
-        self.keep_leases()?;
+        self.sync_leases()?;
         Ok((self.source.revision()? == copied.revision).then_some(copied))
     }
 }
@@ -442,7 +442,7 @@ fn after(key: &[u8]) -> Bytes {
     [key, b"\0"].concat().into()
 }
 
-fn state_of(entry: &KeyValue) -> State {
+fn state_of(entry: &KeyValue) -> KeyState {
     Some((entry.value.clone(), LeaseId(entry.lease as u64)))
 }
 
@@ -451,7 +451,7 @@ fn revision_of(event: &Event) -> i64 {
 }
 
 /// The length of an operation. Fails if Ios does not take its key or value.
-fn check_length(key: &Bytes, state: &State) -> Result<usize, Failure> {
+fn check_length(key: &Bytes, state: &KeyState) -> Result<usize, Failure> {
     let (limits, value) = (Limits::default(), state.as_ref().map_or(0, |(value, _)| value.len()));
     if key.len() <= limits.key && value <= limits.value {
         return Ok(key.len() + value + OPERATION_BYTES);

@@ -1,7 +1,7 @@
 //! A client of the protocol of etcd v3, as a state machine over bytes: the counterpart of [`http2`](crate::http2).
 //!
 //! Its driver owns the socket. After received bytes and new calls, [`Client::advance`] does what can be done, and
-//! [`Client::take_output`] returns the bytes to send. Then each [`Call`] tells whether it has a reply.
+//! [`Client::take_output`] returns the bytes to send. Then each [`ClientCall`] tells whether it has a reply.
 
 use crate::{
     error::{COMPACTED, COMPRESSED, Code},
@@ -126,7 +126,7 @@ impl Client {
     }
 
     /// Begins a call of a method. Returns `None` as long as the server accepts no further one.
-    pub fn open(&mut self, path: &str, headers: &[(&'static str, &str)]) -> Result<Option<Call>, CallError> {
+    pub fn open(&mut self, path: &str, headers: &[(&'static str, &str)]) -> Result<Option<ClientCall>, CallError> {
         match self.sender.poll_ready(&mut context()) {
             Poll::Pending => return Ok(None),
             Poll::Ready(ready) => ready.map_err(CallError::lost)?,
@@ -138,12 +138,12 @@ impl Client {
         let request = request.body(()).map_err(|error| CallError::new(Code::InvalidArgument, error))?;
         let (response, sender) = self.sender.send_request(request, false).map_err(CallError::lost)?;
         let (head, arrived) = (HeaderMap::new(), BytesMut::new());
-        Ok(Some(Call { sender, response: Some(response), head, body: None, arrived, end: None }))
+        Ok(Some(ClientCall { sender, response: Some(response), head, body: None, arrived, end: None }))
     }
 }
 
 /// One call of a method. Dropping it cancels the call.
-pub struct Call {
+pub struct ClientCall {
     pub(crate) sender: SendStream<Bytes>,
     response: Option<ResponseFuture>,
     /// The headers before the reply. Without a reply, they have the result.
@@ -155,7 +155,7 @@ pub struct Call {
     end: Option<Result<(), CallError>>,
 }
 
-impl Call {
+impl ClientCall {
     /// Sends a message. One that cannot be sent any more belongs to a call that has ended, as its result tells.
     pub fn send(&mut self, message: &impl Message) {
         let message = message.encode_to_vec();

@@ -28,17 +28,17 @@ impl Error {
         Self { code, text: Cow::Owned(text.into()) }
     }
 
-    pub fn reply_too_long(most: usize) -> Self {
-        let most = most >> 20;
+    pub fn reply_too_long(limit: usize) -> Self {
+        let limit = limit >> 20;
         Self::with(
             ResourceExhausted,
-            format!("the reply has more than {most} MiB; read fewer keys at once, by a limit"),
+            format!("the reply has more than {limit} MiB; read fewer keys at once, by a limit"),
         )
     }
 
-    /// The error of a message with more than `most` bytes.
-    pub fn too_long(length: usize, most: usize) -> Self {
-        Self::with(ResourceExhausted, format!("grpc: received message larger than max ({length} vs. {most})"))
+    /// The error of a message with more than `limit` bytes.
+    pub fn too_long(length: usize, limit: usize) -> Self {
+        Self::with(ResourceExhausted, format!("grpc: received message larger than max ({length} vs. {limit})"))
     }
 }
 

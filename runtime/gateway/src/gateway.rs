@@ -343,7 +343,7 @@ impl Gateway {
         loop {
             self.decompress(&mut budget);
             self.calls.run();
-            self.deliver_replies();
+            self.deliver_outputs();
             let active = std::mem::take(&mut self.active);
             if active.is_empty() {
                 break;
@@ -369,10 +369,10 @@ impl Gateway {
         }
     }
 
-    /// Ends all calls, and tells the clients to go elsewhere.
+    /// Ends all calls, and asks the clients to reconnect elsewhere.
     pub fn stop(&mut self, now: Time) {
         self.calls.stop();
-        self.deliver_replies();
+        self.deliver_outputs();
         for connection in self.connections.keys().copied().collect::<Vec<_>>() {
             if let Some(protocol) = self.protocol_mut(connection) {
                 protocol.stop();
@@ -423,7 +423,7 @@ impl Gateway {
         }
     }
 
-    /// Takes note that a connection has one call or request less.
+    /// Counts the end of a call or request of a connection.
     fn leave(&mut self, connection: ConnectionId) {
         if let Some(count) = self.busy.get_mut(&connection) {
             *count -= 1;
@@ -493,7 +493,7 @@ impl Gateway {
         }
     }
 
-    fn deliver_replies(&mut self) {
+    fn deliver_outputs(&mut self) {
         for output in self.calls.take_outputs() {
             match output {
                 CallOutput::Message(call, message) => {

@@ -1,6 +1,27 @@
-//! The protocol of etcd v3, so that programs which speak it use the store of Ios unchanged.
+//! The protocol of etcd v3 with its sessions, so that programs which speak it use the store of Ios unchanged.
 //!
-//! There are three layers:
+//! A [`Gateway`] has no socket, clock, thread or randomness of its own. Its driver gives it the bytes of clients, the
+//! responses of the node, a [`MemberStatus`] and the time. It returns bytes for clients and requests for the node.
+//!
+//! ```
+//! # use iosdb_core::{ids::ConnectionId, interface::Input, message::ClientResponse, time::Time};
+//! # use iosdb_gateway::{Gateway, Limits, MemberStatus};
+//! # fn example(now: Time, status: MemberStatus, received: &[u8], responses: Vec<(ConnectionId, ClientResponse)>) {
+//! let (mut gateway, client) = (Gateway::new("http", Limits::default(), 42), ConnectionId(0));
+//! gateway.connect(client);
+//! gateway.receive(client, received); // for example a Put over gRPC
+//! gateway.turn(now, status.clone());
+//! let mut inputs: Vec<Input> = Vec::new();
+//! gateway.take_inputs(&mut inputs); // for `Node::step`, which has responses sooner or later
+//! for (connection, response) in responses {
+//!     gateway.node_responded(now, connection, response);
+//! }
+//! gateway.turn(now, status);
+//! let reply = gateway.take_output(client); // for the client's socket
+//! # }
+//! ```
+//!
+//! A call passes four layers:
 //! - *Transport*: a [connection] turns bytes into calls, and replies into bytes. There is gRPC over
 //!   [HTTP/2](http2), and [JSON](exchange) over that and [HTTP/1.1](http1). The libraries behind them, `h2` and
 //!   `hyper`, need no socket and no async runtime either.
@@ -8,10 +29,10 @@
 //!   and an error at its end. Nothing in this layer depends on the transport.
 //! - *Services*: one function for each method translates between the messages of etcd and the requests of the store
 //!   ([`services`]). Revisions, transactions, leases and watches are the store's business.
+//! - *Sessions*: all calls share a few [sessions] with the cluster, which retry requests and execute each at most once.
 //!
-//! The [`Gateway`] joins them. It is a value: its driver gives it received bytes, the node's responses, a
-//! [`MemberStatus`] and the time, and takes bytes to send and requests for the node. Futures are only a way to write
-//! state machines here. The gateway polls a call when something has arrived for it, with a waker that does nothing.
+//! Futures are only a way to write state machines here. The gateway polls a call when something has arrived for it,
+//! with a waker that does nothing.
 //!
 //! [`client`] is the other side, with which `ios import --etcd` reads from a server of etcd.
 

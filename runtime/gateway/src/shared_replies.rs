@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn few_replies_are_remembered_and_none_is_kept_in_memory() {
+    fn cache_is_bounded_and_keeps_no_reply_alive() {
         let shared = &mut SharedReplies::default();
         let unsent: Vec<_> = (0..2 * REMEMBERED_MAX as u8).map(|last| body(shared, 1, last)).collect();
         assert_eq!(shared.0.len(), REMEMBERED_MAX);

@@ -4,8 +4,8 @@
 //! etcd cannot raise its revision, so the command ends with the option of `etcdutl` that does.
 
 use super::{
-    COMPARISONS_MAX, QUIET, Stop, after,
-    source::{FIRST, Source},
+    COMPARISONS_MAX, CopyError, QUIET_PERIOD, after,
+    client::{EtcdClient, FIRST_KEY},
     stream,
 };
 use crate::{
@@ -31,7 +31,7 @@ use serde_json::json;
 use std::collections::{BTreeSet, VecDeque};
 
 /// The gap between the last copied revision and the first one of etcd. Ios still counts while its leases expire.
-const MARGIN: u64 = 1_000_000_000;
+const REVISION_MARGIN: u64 = 1_000_000_000;
 
 /// Makes the etcd at `url` equal to Ios.
 pub fn export(
@@ -41,20 +41,20 @@ pub fn export(
     etcd: &Etcd,
     replace: bool,
 ) -> Result<Exit, Failure> {
-    let failure = |error| Stop::from(error).failure();
-    let mut etcd = Source::connect(url, &stream::tls(url, etcd)?, global.timeout).map_err(failure)?;
-    if !replace && !etcd.page(&FIRST, 0).map_err(failure)?.0.is_empty() {
+    let failure = |error| CopyError::from(error).failure();
+    let mut etcd = EtcdClient::connect(url, &stream::tls(url, etcd)?, global.timeout).map_err(failure)?;
+    if !replace && !etcd.page(&FIRST_KEY, 0).map_err(failure)?.0.is_empty() {
         let why = "nothing was written: etcd has keys; to overwrite them, and delete those that Ios does not have, add \
                    --replace";
         return Err(Failure::new(Exit::NotDone, why));
     }
     let mut export = Export { connection, etcd };
-    let Compared { revision, keys, .. } = export.copy().map_err(|stop| {
-        let Failure { exit, message, .. } = stop.failure();
+    let Compared { revision, keys, .. } = export.copy().map_err(|error| {
+        let Failure { exit, message, .. } = error.failure();
         Failure::new(exit, format!("{message}; to go on from here, repeat the command with --replace"))
     })?;
     // etcdutl adds the number to the revision of etcd, which is high already after an earlier way back.
-    let bump = revision.0.saturating_sub(export.etcd.revision().map_err(failure)?.cast_unsigned()) + MARGIN;
+    let bump = revision.0.saturating_sub(export.etcd.revision().map_err(failure)?.cast_unsigned()) + REVISION_MARGIN;
     match global.output.unwrap_or(Format::Simple) {
         Format::Json => {
             line(json!({"operation": "export", "keys": keys, "revision": revision.0, "bump_revision": bump}))?;
@@ -69,7 +69,7 @@ pub fn export(
 
 struct Export<'c> {
     connection: &'c mut Connection,
-    etcd: Source,
+    etcd: EtcdClient,
 }
 
 struct Compared {
@@ -89,34 +89,34 @@ struct Remaining {
 
 impl Export<'_> {
     /// Copies until nothing has changed since the copy before.
-    fn copy(&mut self) -> Result<Compared, Stop> {
+    fn copy(&mut self) -> Result<Compared, CopyError> {
         self.compare()?;
         for _ in 0..COMPARISONS_MAX {
-            let end = self.etcd.now() + QUIET;
+            let end = self.etcd.now() + QUIET_PERIOD;
             self.etcd.wait(end)?;
             let compared = self.compare()?;
             if !compared.has_changed {
                 // Leases without keys have owners too.
-                let leases = leases::all(self.connection).map_err(Stop::Failed)?;
+                let leases = leases::all(self.connection).map_err(CopyError::Fatal)?;
                 self.grant(leases.into_iter().collect())?;
                 return Ok(compared);
             }
         }
-        Err(Stop::Failed(Failure::new(Exit::NotDone, "not safe to switch: programs still write to Ios or to etcd")))
+        Err(CopyError::Fatal(Failure::new(Exit::NotDone, "not safe to switch: programs still write to Ios or to etcd")))
     }
 
     /// Makes etcd equal to Ios as it is now.
-    fn compare(&mut self) -> Result<Compared, Stop> {
-        let mut pages = Pages::new(b"", None, None, Part::Entries).map_err(Stop::Failed)?;
-        let mut theirs = Remaining { page: VecDeque::new(), next: Some(FIRST) };
+    fn compare(&mut self) -> Result<Compared, CopyError> {
+        let mut pages = Pages::new(b"", None, None, Part::Entries).map_err(CopyError::Fatal)?;
+        let mut in_etcd = Remaining { page: VecDeque::new(), next: Some(FIRST_KEY) };
         let (mut keys, mut has_changed) = (0, false);
-        while let Some(reply) = pages.next(self.connection).map_err(Stop::Failed)? {
+        while let Some(reply) = pages.next(self.connection).map_err(CopyError::Fatal)? {
             let mut puts = Vec::new();
-            for pair in found_in(&reply).map_err(Stop::Failed)?.pairs.items() {
+            for pair in found_in(&reply).map_err(CopyError::Fatal)?.pairs.items() {
                 keys += 1;
-                has_changed |= self.delete_before(&mut theirs, Some(pair.key))?;
+                has_changed |= self.delete_before(&mut in_etcd, Some(pair.key))?;
                 let lease = pair.marks.lease.0.cast_signed();
-                let old = theirs.page.pop_front_if(|old| old.key == pair.key);
+                let old = in_etcd.page.pop_front_if(|old| old.key == pair.key);
                 if old.is_none_or(|old| old.value != pair.value || old.lease != lease) {
                     let (key, value) = (reply.slice_ref(pair.key), reply.slice_ref(pair.value));
                     puts.push(PutRequest { key, value, lease, ..Default::default() });
@@ -129,36 +129,36 @@ impl Export<'_> {
             for (put, result) in puts.iter().zip(self.etcd.call_all("/etcdserverpb.KV/Put", &puts)?) {
                 result.map_err(|error| {
                     let key: String = String::from_utf8_lossy(&put.key).chars().take(200).collect();
-                    Stop::Failed(Failure::new(Exit::NotDone, format!("{key:?} cannot be copied: etcd: {error}")))
+                    CopyError::Fatal(Failure::new(Exit::NotDone, format!("{key:?} cannot be copied: etcd: {error}")))
                 })?;
             }
         }
-        has_changed |= self.delete_before(&mut theirs, None)?;
+        has_changed |= self.delete_before(&mut in_etcd, None)?;
         Ok(Compared { revision: pages.revision, keys, has_changed })
     }
 
     /// Deletes the remaining keys before `end`, or all. Returns whether one of them had no lease.
-    fn delete_before(&mut self, theirs: &mut Remaining, end: Option<&[u8]>) -> Result<bool, Stop> {
+    fn delete_before(&mut self, in_etcd: &mut Remaining, end: Option<&[u8]>) -> Result<bool, CopyError> {
         let mut has_changed = false;
         loop {
             let mut deletes = Vec::new();
-            while let Some(old) = theirs.page.pop_front_if(|old| end.is_none_or(|end| old.key < *end)) {
+            while let Some(old) = in_etcd.page.pop_front_if(|old| end.is_none_or(|end| old.key < *end)) {
                 has_changed |= old.lease == 0;
                 deletes.push(DeleteRangeRequest { key: old.key, ..Default::default() });
             }
             self.etcd.call_all("/etcdserverpb.KV/DeleteRange", &deletes)?.into_iter().try_for_each(|result| result)?;
-            let Some(from) = theirs.next.take_if(|_| theirs.page.is_empty()) else { return Ok(has_changed) };
+            let Some(from) = in_etcd.next.take_if(|_| in_etcd.page.is_empty()) else { return Ok(has_changed) };
             let (page, more) = self.etcd.page(&from, 0)?;
-            theirs.next = page.last().filter(|_| more).map(|last| after(&last.key));
-            theirs.page = page.into();
+            in_etcd.next = page.last().filter(|_| more).map(|last| after(&last.key));
+            in_etcd.page = page.into();
         }
     }
 
     /// Creates these leases in etcd with the same ids, unless they exist. Returns those that have ended in Ios.
-    fn grant(&mut self, leases: BTreeSet<LeaseId>) -> Result<BTreeSet<LeaseId>, Stop> {
+    fn grant(&mut self, leases: BTreeSet<LeaseId>) -> Result<BTreeSet<LeaseId>, CopyError> {
         let (mut grants, mut ended) = (Vec::new(), BTreeSet::new());
         for lease in leases {
-            match ttl_of(self.connection, lease).map_err(Stop::Failed)? {
+            match ttl_of(self.connection, lease).map_err(CopyError::Fatal)? {
                 Some(ttl) => {
                     let ttl = ttl.0.div_ceil(1_000_000_000).cast_signed();
                     grants.push(LeaseGrantRequest { id: lease.0.cast_signed(), ttl });

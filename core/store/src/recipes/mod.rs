@@ -1,8 +1,9 @@
 //! Recipes: leases that are kept, locks, leader election and semaphores, as state machines over the store's requests.
 //!
-//! A recipe processes one [`RecipeInput`] at a time and returns [`RecipeOutput`]s, like a [`Client`](iosdb_core::client::Client). It has no
-//! clock, no connection and no session: a driver submits its requests to a client and opens its watches there. So the
-//! simulator, the Rust client, `ios lock` and the gateway for etcd run the same code.
+//! A recipe processes one [`RecipeInput`] at a time and returns [`RecipeOutput`]s, like a
+//! [`Client`](iosdb_core::client::Client). It has no clock, no connection and no session: a driver submits its requests
+//! to a client and opens its watches there. So the simulator, the Rust client, `ios lock` and the gateway for etcd run
+//! the same code.
 //!
 //! - [`Claim`] obtains and keeps a lease. With a [`Target`] it also takes part in a lock, an election or a semaphore.
 //! - [`Contender`] takes part in a lock or an election with a lease that somebody else keeps, as etcd does.

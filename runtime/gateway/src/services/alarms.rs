@@ -4,7 +4,7 @@
 //! itself, so disarming it changes nothing. An alarm that an operator activates is replicated, and stays until it is
 //! disarmed, as in etcd.
 
-use super::{outcome, request};
+use super::{only_result, request};
 use crate::{
     calls::Call,
     error::{Code, Error},
@@ -33,7 +33,7 @@ pub async fn alarm(call: &Call, asked: AlarmRequest) -> Result<AlarmResponse, Er
             let (alarm, is_active) = (Alarm { member: asked.member_id, kind }, action == AlarmAction::Activate);
             let was_raised = call.member(|member| member.usage.alarms.contains(&alarm));
             let (_, reply) = call.execute(Ask::Write, request(Operation::Alarm { alarm, is_active })).await?;
-            outcome(&reply)?;
+            only_result(&reply)?;
             // The answer to a deactivation lists only what has really ended.
             Vec::from_iter((is_active || was_raised).then_some(alarm))
         }

@@ -21,38 +21,38 @@ pub async fn members(call: &Call, list: MemberListRequest) -> Result<MemberListR
         true => call.current_revision().await?,
         false => call.member(|member| member.status.revision),
     };
-    Ok(MemberListResponse { header: call.header(revision), members: listed(call, &roster(call).await?) })
+    Ok(MemberListResponse { header: call.header(revision), members: member_list(call, &roster(call).await?) })
 }
 
 /// Gives a vote to the learner with this peer address. As a learner, it is added already.
 pub async fn add(call: &Call, add: MemberAddRequest) -> Result<MemberAddResponse, Error> {
     let (peer, mut roster) = (peer_address(&add.peer_ur_ls)?, roster(call).await?);
-    let has_it = |(_, disk): &(&NodeId, &Disk)| disk.addresses.peer.as_ref() == Some(&peer);
-    if roster.voters.iter().any(|voter| has_it(&voter)) {
+    let has_address = |(_, disk): &(&NodeId, &Disk)| disk.addresses.peer.as_ref() == Some(&peer);
+    if roster.voters.iter().any(|voter| has_address(&voter)) {
         return Err(error::PEER_URL_EXISTS);
     }
-    let id = newcomers(&roster).find(has_it).map(|(id, _)| *id).ok_or_else(|| not_joined(&roster, &peer))?;
+    let id = new_learners(&roster).find(has_address).map(|(id, _)| *id).ok_or_else(|| not_joined(&roster, &peer))?;
     if !add.is_learner {
         roster = change(call, Edit { add: NodeSet::only(id), ..Edit::default() }).await?;
     }
-    let members = listed(call, &roster);
+    let members = member_list(call, &roster);
     let member = members.iter().find(|member| member.id == member_id(id)).cloned();
     Ok(MemberAddResponse { header: call.local_header(), member, members })
 }
 
 pub async fn promote(call: &Call, promote: MemberPromoteRequest) -> Result<MemberPromoteResponse, Error> {
     let roster = roster(call).await?;
-    let Some((id, _)) = newcomers(&roster).find(|(id, _)| member_id(**id) == promote.id) else {
+    let Some((id, _)) = new_learners(&roster).find(|(id, _)| member_id(**id) == promote.id) else {
         return Err(voter(&roster, promote.id).map_or(error::MEMBER_NOT_FOUND, |_| error::NOT_LEARNER));
     };
     let roster = change(call, Edit { add: NodeSet::only(*id), ..Edit::default() }).await?;
-    Ok(MemberPromoteResponse { header: call.local_header(), members: listed(call, &roster) })
+    Ok(MemberPromoteResponse { header: call.local_header(), members: member_list(call, &roster) })
 }
 
 pub async fn remove(call: &Call, remove: MemberRemoveRequest) -> Result<MemberRemoveResponse, Error> {
     let id = voter(&roster(call).await?, remove.id)?;
     let roster = change(call, Edit { remove: NodeSet::only(id), ..Edit::default() }).await?;
-    Ok(MemberRemoveResponse { header: call.local_header(), members: listed(call, &roster) })
+    Ok(MemberRemoveResponse { header: call.local_header(), members: member_list(call, &roster) })
 }
 
 pub async fn update(call: &Call, update: MemberUpdateRequest) -> Result<MemberUpdateResponse, Error> {
@@ -60,11 +60,11 @@ pub async fn update(call: &Call, update: MemberUpdateRequest) -> Result<MemberUp
     let id = voter(&roster, update.id)?;
     let mut for_clients = roster.voters.values().flat_map(|disk| [&disk.addresses.client, &disk.addresses.etcd]);
     if for_clients.any(|address| address.as_ref() == Some(&peer)) {
-        return Err(unfit(&peer, "a member serves clients there"));
+        return Err(invalid_peer_address(&peer, "a member serves clients there"));
     }
     let addresses = Addresses { peer: Some(peer), ..Addresses::default() };
     let roster = change(call, Edit { moves: [(id, addresses)].into(), ..Edit::default() }).await?;
-    Ok(MemberUpdateResponse { header: call.local_header(), members: listed(call, &roster) })
+    Ok(MemberUpdateResponse { header: call.local_header(), members: member_list(call, &roster) })
 }
 
 /// The roster of this member.
@@ -89,7 +89,7 @@ fn roster_in(response: ClientResponse) -> Result<Roster, Error> {
 }
 
 /// The learners that would be further members. The others wait for the votes of lost disks.
-fn newcomers(roster: &Roster) -> impl Iterator<Item = (&NodeId, &Disk)> {
+fn new_learners(roster: &Roster) -> impl Iterator<Item = (&NodeId, &Disk)> {
     roster.learners.iter().filter(|(id, _)| !roster.voters.contains_key(id))
 }
 
@@ -98,7 +98,7 @@ fn voter(roster: &Roster, id: u64) -> Result<NodeId, Error> {
     roster.voters.keys().copied().find(|node| member_id(*node) == id).ok_or(error::MEMBER_NOT_FOUND)
 }
 
-fn listed(call: &Call, roster: &Roster) -> Vec<etcdserverpb::Member> {
+fn member_list(call: &Call, roster: &Roster) -> Vec<etcdserverpb::Member> {
     let member = |(id, Disk { addresses, .. }): (&NodeId, &Disk)| etcdserverpb::Member {
         id: member_id(*id),
         name: id.to_string(),
@@ -106,7 +106,7 @@ fn listed(call: &Call, roster: &Roster) -> Vec<etcdserverpb::Member> {
         client_ur_ls: client_url(call, addresses).into_iter().collect(),
         is_learner: !roster.voters.contains_key(id),
     };
-    roster.voters.iter().chain(newcomers(roster)).map(member).collect()
+    roster.voters.iter().chain(new_learners(roster)).map(member).collect()
 }
 
 /// Where clients of etcd reach a member. The `client` address has no TLS, so a cluster with TLS never names it.
@@ -124,12 +124,12 @@ fn peer_address(urls: &[String]) -> Result<String, Error> {
     let address = address.filter(has_port).ok_or(error::BAD_MEMBER_URLS)?;
     check_address(address).map_err(|why| Error::with(Code::InvalidArgument, why))?;
     if is_wildcard(address) {
-        return Err(unfit(address, "a member can listen on it, but nobody can connect to it"));
+        return Err(invalid_peer_address(address, "a member can listen on it, but nobody can connect to it"));
     }
     Ok(address.to_owned())
 }
 
-fn unfit(address: &str, why: &str) -> Error {
+fn invalid_peer_address(address: &str, why: &str) -> Error {
     Error::with(Code::InvalidArgument, format!("{address} cannot be a peer address: {why}"))
 }
 

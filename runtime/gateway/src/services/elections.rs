@@ -1,6 +1,6 @@
 //! The service `Election`: leader election for clients without a recipe of their own.
 
-use super::{decode, key_value, locks, outcome, recipes::RecipeDriver, request};
+use super::{OperationResult, decode, key_value, locks, only_result, recipes::RecipeDriver, request};
 use crate::{
     calls::Call,
     error::{self, Error},
@@ -14,7 +14,7 @@ use iosdb_core::{
     ids::{LeaseId, Revision},
 };
 use iosdb_store::{
-    Operation, Outcome, Transaction,
+    Operation, Transaction,
     recipes::{Contender, Fence, Observer},
 };
 
@@ -45,14 +45,14 @@ async fn write_as(call: &Call, leader: &LeaderKey, operation: Operation<'_>) -> 
     let fence = Fence { key: leader.key.clone(), token: Revision(leader.rev.cast_unsigned()) };
     let transaction = Transaction::default().when(fence.compare()).then(operation);
     let (revision, reply) = call.execute(Ask::Write, request(transaction.operation())).await?;
-    let Outcome::Branch { held, .. } = outcome(&reply)? else { return Err(error::UNEXPECTED) };
+    let OperationResult::Branch { held, .. } = only_result(&reply)? else { return Err(error::UNEXPECTED) };
     Ok((revision, held))
 }
 
 /// The leader that an observer reads next, if there is one.
 async fn next_leader(call: &Call, observer: &mut RecipeDriver<'_, Observer>) -> Result<Option<LeaderResponse>, Error> {
     let (revision, reply) = observer.next_result().await??;
-    let Outcome::Found(found) = outcome(&reply)? else { return Err(error::UNEXPECTED) };
+    let OperationResult::Found(found) = only_result(&reply)? else { return Err(error::UNEXPECTED) };
     Ok(found.first().map(|pair| LeaderResponse { header: call.header(revision), kv: Some(key_value(&reply, pair)) }))
 }
 

@@ -1,6 +1,6 @@
 //! The service `grpc.health.v1.Health`, which load balancers and the probes of Kubernetes call.
 //!
-//! The server as a whole, with the empty name, is serving if `/readyz` says so. etcd always answers that it is.
+//! The server as a whole, with the empty name, is serving if `/readyz` succeeds. etcd always answers that it is.
 
 use super::decode;
 use crate::{
@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 /// The name for probes that restart a member. It is serving as long as the member answers, as `/livez`.
 const LIVENESS: &str = "liveness";
-const CHECK_EVERY: Span = Span::secs(1);
+const CHECK_INTERVAL: Span = Span::secs(1);
 
 const SERVING: i32 = 1;
 const NOT_SERVING: i32 = 2;
@@ -68,7 +68,7 @@ pub async fn watch(call: &Call) -> Result<(), Error> {
         if last.replace(response.status) != Some(response.status) {
             call.send(&response).await;
         }
-        let next = call.now() + CHECK_EVERY;
+        let next = call.now() + CHECK_INTERVAL;
         while !matches!(call.next_event(Some(next)).await, CallEvent::Timeout) {}
     }
 }

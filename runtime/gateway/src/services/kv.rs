@@ -1,9 +1,9 @@
 //! The service `KV`: reads, writes, transactions and compaction.
 
 use super::{
-    key_value, keys, outcome, outcomes,
-    ranges::{self, Reading},
-    request, transactions,
+    OperationResult, key_value, keys, only_result,
+    ranges::{self, ReadStrategy},
+    request, results, transactions,
 };
 use crate::{
     calls::Call,
@@ -18,27 +18,27 @@ use iosdb_core::{
     client::Ask,
     ids::{LeaseId, Revision},
 };
-use iosdb_store::{Attach, Operation, Outcome, Put};
+use iosdb_store::{Attach, Operation, Put};
 
 /// `etcdctl endpoint health` reads this key, whether it exists or not.
 const HEALTH: &[u8] = b"health";
 
 pub async fn range(call: &Call, request: RangeRequest) -> Result<RangeResponse, Error> {
     ranges::check(&request)?;
-    Reading::choose(async |reading| read_range(call, &request, reading).await).await
+    ReadStrategy::choose(async |strategy| read_range(call, &request, strategy).await).await
 }
 
-async fn read_range(call: &Call, request: &RangeRequest, reading: Reading) -> Result<RangeResponse, Error> {
+async fn read_range(call: &Call, request: &RangeRequest, strategy: ReadStrategy) -> Result<RangeResponse, Error> {
     let mut operations = Vec::new();
-    ranges::push(request, reading, &mut operations);
+    ranges::push(request, strategy, &mut operations);
     let (mode, payload) = (ranges::mode(request.serializable), operations.into());
     let (revision, reply) = match &request.key[..] {
         HEALTH => call.execute_urgently(mode, payload).await?,
         _ => call.execute(mode, payload).await?,
     };
-    let mut partial = ranges::take(request, reading, &reply, &mut outcomes(&reply)?.into_iter())?;
+    let mut partial = ranges::take(request, strategy, &reply, &mut results(&reply)?.into_iter())?;
     if !partial.is_complete() {
-        partial.read_on(call, request, revision).await?;
+        partial.read_rest(call, request, revision).await?;
     }
     Ok(RangeResponse { header: call.header(revision), ..partial.finish(request) })
 }
@@ -66,23 +66,23 @@ pub(super) fn put_operation(request: &PutRequest) -> Operation<'_> {
     })
 }
 
-pub(super) fn put_response(reply: &Bytes, outcome: &Outcome<'_>) -> Result<PutResponse, Error> {
-    let Outcome::Written { previous } = outcome else { return Err(error::UNEXPECTED) };
+pub(super) fn put_response(reply: &Bytes, result: &OperationResult<'_>) -> Result<PutResponse, Error> {
+    let OperationResult::Written { previous } = result else { return Err(error::UNEXPECTED) };
     Ok(PutResponse { header: None, prev_kv: previous.map(|pair| key_value(reply, pair)) })
 }
 
 pub async fn put(call: &Call, put: PutRequest) -> Result<PutResponse, Error> {
     check_put(&put)?;
     let (revision, reply) = call.execute(Ask::Write, request(put_operation(&put))).await?;
-    Ok(PutResponse { header: call.header(revision), ..put_response(&reply, &outcome(&reply)?)? })
+    Ok(PutResponse { header: call.header(revision), ..put_response(&reply, &only_result(&reply)?)? })
 }
 
 pub(super) fn delete_operation(request: &DeleteRangeRequest) -> Operation<'_> {
     Operation::Delete { keys: keys(&request.key, &request.range_end), limit: u32::MAX, previous: request.prev_kv }
 }
 
-pub(super) fn delete_response(reply: &Bytes, outcome: &Outcome<'_>) -> Result<DeleteRangeResponse, Error> {
-    let Outcome::Deleted(deleted) = outcome else { return Err(error::UNEXPECTED) };
+pub(super) fn delete_response(reply: &Bytes, result: &OperationResult<'_>) -> Result<DeleteRangeResponse, Error> {
+    let OperationResult::Deleted(deleted) = result else { return Err(error::UNEXPECTED) };
     let prev_kvs = deleted.pairs.items().map(|pair| key_value(reply, pair)).collect();
     Ok(DeleteRangeResponse { header: None, deleted: deleted.count.cast_signed(), prev_kvs })
 }
@@ -92,25 +92,29 @@ pub async fn delete(call: &Call, delete: DeleteRangeRequest) -> Result<DeleteRan
         return Err(error::EMPTY_KEY);
     }
     let (revision, reply) = call.execute(Ask::Write, request(delete_operation(&delete))).await?;
-    Ok(DeleteRangeResponse { header: call.header(revision), ..delete_response(&reply, &outcome(&reply)?)? })
+    Ok(DeleteRangeResponse { header: call.header(revision), ..delete_response(&reply, &only_result(&reply)?)? })
 }
 
 pub async fn transaction(call: &Call, transaction: TxnRequest) -> Result<TxnResponse, Error> {
     let rewrites = transactions::check(&transaction)?;
-    let execute = async |reading| execute_transaction(call, &transaction, rewrites, reading).await;
-    if transactions::writes(&transaction) { execute(Reading::AtOnce).await } else { Reading::choose(execute).await }
+    let execute = async |strategy| execute_transaction(call, &transaction, rewrites, strategy).await;
+    if transactions::writes(&transaction) {
+        execute(ReadStrategy::AtOnce).await
+    } else {
+        ReadStrategy::choose(execute).await
+    }
 }
 
 async fn execute_transaction(
     call: &Call,
     transaction: &TxnRequest,
     rewrites: bool,
-    reading: Reading,
+    strategy: ReadStrategy,
 ) -> Result<TxnResponse, Error> {
-    let (mode, payload) = transactions::encode(transaction, rewrites, reading, compacted(call));
+    let (mode, payload) = transactions::encode(transaction, rewrites, strategy, compacted(call));
     let (revision, reply) = call.execute(mode, payload).await?;
-    let mut partial = transactions::take(transaction, reading, &reply, outcome(&reply)?)?;
-    partial.read_on(call, revision).await?;
+    let mut partial = transactions::take(transaction, strategy, &reply, only_result(&reply)?)?;
+    partial.read_rest(call, revision).await?;
     let mut response = partial.response;
     transactions::add_headers(&mut response, revision);
     Ok(TxnResponse { header: call.header(revision), ..response })
@@ -127,6 +131,6 @@ pub async fn compact(call: &Call, compact: CompactionRequest) -> Result<Compacti
     }
     let revision = Revision(compact.revision.max(0).cast_unsigned());
     let (revision, reply) = call.execute(Ask::Write, request(Operation::Compact { revision })).await?;
-    outcome(&reply)?;
+    only_result(&reply)?;
     Ok(CompactionResponse { header: call.header(revision) })
 }

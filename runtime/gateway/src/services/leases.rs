@@ -1,6 +1,6 @@
 //! The service `Lease`.
 
-use super::{decode, outcome, request};
+use super::{OperationResult, decode, only_result, request};
 use crate::{
     calls::Call,
     error::{self, Error},
@@ -11,7 +11,7 @@ use crate::{
     },
 };
 use iosdb_core::{client::Ask, ids::LeaseId, message::ReadMode, time::Span};
-use iosdb_store::{List, Operation, Outcome, codec::encode_list};
+use iosdb_store::{List, Operation, codec::encode_list};
 
 /// The longest time to live that etcd grants, in seconds. Ios shortens it to a hundred years.
 const TTL_MAX: i64 = 9_000_000_000;
@@ -30,10 +30,10 @@ pub async fn grant(call: &Call, grant: LeaseGrantRequest) -> Result<LeaseGrantRe
     if grant.ttl > TTL_MAX {
         return Err(error::TTL_TOO_LARGE);
     }
-    // The protocol counts in seconds, so a shorter time could not be told to the client.
+    // The protocol counts in seconds, so a shorter time could not be reported to the client.
     let ttl = Span::secs(grant.ttl.max(1).cast_unsigned());
     let (revision, reply) = call.execute(Ask::Write, request(Operation::Grant { lease: lease(grant.id), ttl })).await?;
-    let Outcome::Granted { lease, ttl } = outcome(&reply)? else { return Err(error::UNEXPECTED) };
+    let OperationResult::Granted { lease, ttl } = only_result(&reply)? else { return Err(error::UNEXPECTED) };
     let (header, id) = (call.header(revision), lease.0.cast_signed());
     Ok(LeaseGrantResponse { header, id, ttl: seconds(ttl), error: String::new() })
 }
@@ -41,7 +41,7 @@ pub async fn grant(call: &Call, grant: LeaseGrantRequest) -> Result<LeaseGrantRe
 pub async fn revoke(call: &Call, revoke: LeaseRevokeRequest) -> Result<LeaseRevokeResponse, Error> {
     let operation = Operation::Revoke { lease: lease(revoke.id) };
     let (revision, reply) = call.execute(Ask::Write, request(operation)).await?;
-    outcome(&reply)?;
+    only_result(&reply)?;
     Ok(LeaseRevokeResponse { header: call.header(revision) })
 }
 
@@ -58,7 +58,7 @@ pub async fn keep_alive(call: &Call) -> Result<(), Error> {
         let leases = encode_list(&ids.iter().copied().map(lease).collect::<Vec<_>>());
         let payload = request(Operation::Refresh { leases: List::new(&leases) });
         let (revision, reply) = call.execute_urgently(Ask::Write, payload).await?;
-        let Outcome::Refreshed(ttls) = outcome(&reply)? else { return Err(error::UNEXPECTED) };
+        let OperationResult::Refreshed(ttls) = only_result(&reply)? else { return Err(error::UNEXPECTED) };
         let header = call.header(revision);
         for (id, ttl) in ids.into_iter().zip(ttls.items()) {
             call.send(&LeaseKeepAliveResponse { header, id, ttl: seconds(ttl) }).await;
@@ -73,8 +73,8 @@ pub async fn time_to_live(call: &Call, show: LeaseTimeToLiveRequest) -> Result<L
     let operation = Operation::ShowLease { lease: lease(show.id), keys: show.keys };
     let (revision, reply) = call.execute(Ask::Write, request(operation)).await?;
     let none = LeaseTimeToLiveResponse { header: call.header(revision), id: show.id, ttl: -1, ..Default::default() };
-    match outcome(&reply) {
-        Ok(Outcome::Lease { ttl, left, keys, .. }) => {
+    match only_result(&reply) {
+        Ok(OperationResult::Lease { ttl, left, keys, .. }) => {
             let keys = keys.items().map(|key| reply.slice_ref(key)).collect();
             Ok(LeaseTimeToLiveResponse { ttl: seconds(left), granted_ttl: seconds(ttl), keys, ..none })
         }
@@ -90,7 +90,9 @@ pub async fn list(call: &Call, _: LeaseLeasesRequest) -> Result<LeaseLeasesRespo
         let payload = request(Operation::Leases { from });
         let (revision, reply) = call.execute_or_read_locally(Ask::Read(ReadMode::Leader), payload).await?;
         call.collect(reply.len())?;
-        let Outcome::Leases { leases: found, more } = outcome(&reply)? else { return Err(error::UNEXPECTED) };
+        let OperationResult::Leases { leases: found, more } = only_result(&reply)? else {
+            return Err(error::UNEXPECTED);
+        };
         for lease in found.items() {
             leases.push(LeaseStatus { id: lease.0.cast_signed() });
             from = LeaseId(lease.0.saturating_add(1));

@@ -1,6 +1,6 @@
 //! The service `Lock`: a lock for clients without a recipe of their own. It excludes `etcdctl lock` and `ios lock`.
 
-use super::{outcome, recipes::RecipeDriver, request};
+use super::{OperationResult, only_result, recipes::RecipeDriver, request};
 use crate::{
     calls::Call,
     error::{self, Error},
@@ -13,7 +13,7 @@ use iosdb_core::{
     time::Span,
 };
 use iosdb_store::{
-    Operation, Outcome,
+    Operation,
     recipes::{Contender, ContenderState, Fence},
 };
 
@@ -52,12 +52,12 @@ pub(super) async fn lease_or_grant(call: &Call, lease: i64) -> Result<LeaseId, E
     }
     let (_, reply) =
         call.execute(Ask::Write, request(Operation::Grant { lease: LeaseId::NONE, ttl: DEFAULT_TTL })).await?;
-    let Outcome::Granted { lease, .. } = outcome(&reply)? else { return Err(error::UNEXPECTED) };
+    let OperationResult::Granted { lease, .. } = only_result(&reply)? else { return Err(error::UNEXPECTED) };
     Ok(lease)
 }
 
 pub async fn unlock(call: &Call, unlock: UnlockRequest) -> Result<UnlockResponse, Error> {
     let (revision, reply) = call.execute(Ask::Write, request(Operation::delete(&unlock.key))).await?;
-    outcome(&reply)?;
+    only_result(&reply)?;
     Ok(UnlockResponse { header: call.header(revision) })
 }

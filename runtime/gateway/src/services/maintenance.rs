@@ -1,7 +1,7 @@
 //! The service `Maintenance`. Ios has nothing to defragment, so that method has little to do. `Snapshot` sends a
 //! [backup](iosdb_store::files::backup), and `Alarm` is in [`super::alarms`].
 
-use super::{alarms, outcome, request};
+use super::{OperationResult, alarms, only_result, request};
 use crate::{
     calls::Call,
     error::{self, Error},
@@ -20,12 +20,12 @@ use iosdb_core::{
     time::Span,
 };
 use iosdb_store::{
-    Keys, Operation, Outcome, Range,
+    Keys, Operation, Range,
     files::backup::{Encoder, Head},
 };
 
 /// How long a snapshot may take without progress.
-const SNAPSHOT_STALLS_MAX: Span = Span::secs(30);
+const SNAPSHOT_STALL_TIMEOUT: Span = Span::secs(30);
 /// How long to wait before this member is asked again.
 const RETRY_AFTER: Span = Span::millis(20);
 
@@ -86,7 +86,7 @@ async fn hash_at(call: &Call, mut at: Revision) -> Result<(u32, Revision, Revisi
         if at == Revision(0) {
             at = current;
         }
-        let Outcome::Found(found) = outcome(&reply)? else { return Err(error::UNEXPECTED) };
+        let OperationResult::Found(found) = only_result(&reply)? else { return Err(error::UNEXPECTED) };
         for pair in found.pairs.items() {
             let marks = pair.marks;
             for number in [marks.created.0, marks.modified.0, marks.version, marks.lease.0, pair.key.len() as u64] {
@@ -151,7 +151,7 @@ pub async fn snapshot(call: &Call) -> Result<(), Error> {
 /// Waits until this member has a snapshot at `revision` or later.
 async fn durable_snapshot(call: &Call, revision: Revision) -> Result<DurableSnapshot, Error> {
     let mut above = None;
-    let (mut progress, mut deadline) = (None, call.now() + SNAPSHOT_STALLS_MAX);
+    let (mut progress, mut deadline) = (None, call.now() + SNAPSHOT_STALL_TIMEOUT);
     while call.now() < deadline {
         let (reached, applied) = call.member(|member| (member.status.revision, member.status.applied));
         if reached >= revision && applied > Index(0) {
@@ -159,7 +159,7 @@ async fn durable_snapshot(call: &Call, revision: Revision) -> Result<DurableSnap
             match call.ask_node(|tag| ClientRequest::new(tag, Admin::Snapshot { above })).await? {
                 ClientResponse::Snapshot { snapshot: Some(snapshot), .. } => return Ok(*snapshot),
                 ClientResponse::Snapshot { written, .. } if progress.replace(written) != Some(written) => {
-                    deadline = call.now() + SNAPSHOT_STALLS_MAX;
+                    deadline = call.now() + SNAPSHOT_STALL_TIMEOUT;
                 }
                 ClientResponse::Snapshot { .. } => {}
                 ClientResponse::Refused { refusal, .. } => return Err(refusal.into()),

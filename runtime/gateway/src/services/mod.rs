@@ -22,8 +22,7 @@ use crate::{
     },
 };
 use bytes::Bytes;
-use iosdb_store as store;
-use iosdb_store::{Keys, Operation, Pair, Reply, codec::encode_list};
+use iosdb_store::{Keys, Operation, Outcome as OperationResult, Pair, Reply, codec::encode_list};
 use prost::Message;
 
 /// The function that serves a method, by the path of its requests.
@@ -130,20 +129,20 @@ fn keys<'a>(key: &'a [u8], range_end: &'a [u8]) -> Keys<'a> {
     }
 }
 
-/// The outcomes in a reply of the store. If the reply was lost on its way and is not kept any more, the outcome
-/// counts as unknown.
-fn outcomes(reply: &Bytes) -> Result<Vec<store::Outcome<'_>>, Error> {
+/// The result of each operation in a reply of the store. If the reply was lost and the session no longer has it, the
+/// request counts as timed out.
+fn results(reply: &Bytes) -> Result<Vec<OperationResult<'_>>, Error> {
     match Reply::decode(reply) {
-        Ok(Reply::Outcomes(outcomes)) => Ok(outcomes),
+        Ok(Reply::Outcomes(results)) => Ok(results),
         Ok(Reply::Refused(problem)) => Err(problem.into()),
         Ok(Reply::Brief(_)) => Err(error::TIMED_OUT),
         Err(_) => Err(error::UNEXPECTED),
     }
 }
 
-/// The outcome of a request with one operation.
-fn outcome(reply: &Bytes) -> Result<store::Outcome<'_>, Error> {
-    outcomes(reply)?.pop().ok_or(error::UNEXPECTED)
+/// The result of a request with one operation.
+fn only_result(reply: &Bytes) -> Result<OperationResult<'_>, Error> {
+    results(reply)?.pop().ok_or(error::UNEXPECTED)
 }
 
 /// A key in etcd's form. Key and value share the memory of the reply.

@@ -1,12 +1,12 @@
 //! Reads of keys: etcd answers a range as a whole, even a long one.
 //!
-//! The store returns a bounded part and says where to go on. So a long range is read in pieces, all at the revision of
-//! the first one. Its reply also has the number of all keys, which may need a count of its own.
+//! The store returns a bounded part and the key to continue from. So a long range is read in pieces, all at the
+//! revision of the first one. Its reply also has the number of all keys, which may need a count of its own.
 //!
 //! The store can sort only what fits into one reply. So it sorts ranges with a limit, and others are sorted here. If a
 //! range with a limit does not fit either, it is read again without a limit, sorted here, and then cut.
 
-use super::{key_value, keys, outcome};
+use super::{OperationResult, key_value, keys, only_result};
 use crate::{
     calls::Call,
     error::{self, Error},
@@ -20,11 +20,11 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{client::Ask, ids::Revision, message::ReadMode};
-use iosdb_store::{By, Found, Operation, Order, Outcome, Part, Range, codec::Item};
+use iosdb_store::{By, Found, Operation, Order, Part, Range, codec::Item as _};
 
 /// How a range is read.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Reading {
+pub(super) enum ReadStrategy {
     /// By one request. One that also writes cannot be continued in the same state.
     AtOnce,
     InPieces,
@@ -32,7 +32,7 @@ pub(super) enum Reading {
     Unsorted,
 }
 
-impl Reading {
+impl ReadStrategy {
     /// Calls `read`, and once more if the store cannot sort a range.
     pub async fn choose<T>(read: impl AsyncFn(Self) -> Result<T, Error>) -> Result<T, Error> {
         match read(Self::InPieces).await {
@@ -44,7 +44,7 @@ impl Reading {
     /// Number of keys to ask for, `None` for all.
     fn limit(self, request: &RangeRequest) -> Option<u64> {
         let limit = Some(request.limit.cast_unsigned()).filter(|_| request.limit > 0 && self != Self::Unsorted)?;
-        // The store stops after some time, and does not know whether any key follows. One more key tells.
+        // The store stops after some time, and does not know whether any key follows. One more key shows that.
         let is_open = self == Self::InPieces && order(request) == Order::default();
         Some(limit + u64::from(is_open || is_cut_first(request)))
     }
@@ -70,8 +70,8 @@ pub(super) fn mode(is_serializable: bool) -> Ask {
 }
 
 /// Appends the operations for a request: one, or two if the keys have to be counted besides.
-pub(super) fn push(request: &RangeRequest, reading: Reading, out: &mut Vec<u8>) {
-    Operation::Range(range(request, reading, 0)).encode(out);
+pub(super) fn push(request: &RangeRequest, strategy: ReadStrategy, out: &mut Vec<u8>) {
+    Operation::Range(range(request, strategy, 0)).encode(out);
     if needs_count(request) {
         Operation::Range(count(request)).encode(out);
     }
@@ -100,7 +100,7 @@ fn count(request: &RangeRequest) -> Range<'_> {
 }
 
 /// The operation for a range of which some keys are known already.
-fn range(request: &RangeRequest, reading: Reading, known: usize) -> Range<'_> {
+fn range(request: &RangeRequest, strategy: ReadStrategy, known: usize) -> Range<'_> {
     if request.count_only {
         return count(request);
     }
@@ -109,8 +109,8 @@ fn range(request: &RangeRequest, reading: Reading, known: usize) -> Range<'_> {
         let last = if last == 0 { u64::MAX } else { last.max(0).cast_unsigned() };
         (Revision(first.max(0).cast_unsigned()), Revision(last))
     };
-    let limit = reading.limit(request);
-    let is_sorted_here = reading.sorts_here(request);
+    let limit = strategy.limit(request);
+    let is_sorted_here = strategy.sorts_here(request);
     let needs_values = is_sorted_here && request.sort_target() == SortTarget::Value;
     Range {
         limit: limit.and_then(|limit| u32::try_from(limit - known as u64).ok()).unwrap_or(u32::MAX),
@@ -138,33 +138,33 @@ fn order(request: &RangeRequest) -> Order {
 }
 
 /// A response, and what is missing from it.
-pub(super) struct Partial {
+pub(super) struct PartialRange {
     pub response: RangeResponse,
-    reading: Reading,
+    strategy: ReadStrategy,
     /// The key from which to go on reading.
     next: Option<Bytes>,
     /// The key from which to go on counting.
     next_counted: Option<Bytes>,
 }
 
-/// Takes the outcomes of the operations that [`push`] has made of this request.
+/// Takes the results of the operations that [`push`] has made of this request.
 pub(super) fn take<'a>(
     request: &RangeRequest,
-    reading: Reading,
+    strategy: ReadStrategy,
     reply: &Bytes,
-    outcomes: &mut impl Iterator<Item = Outcome<'a>>,
-) -> Result<Partial, Error> {
-    let mut partial = Partial { response: RangeResponse::default(), reading, next: None, next_counted: None };
-    partial.add(request, reply, &found(outcomes.next())?);
+    results: &mut impl Iterator<Item = OperationResult<'a>>,
+) -> Result<PartialRange, Error> {
+    let mut partial = PartialRange { response: RangeResponse::default(), strategy, next: None, next_counted: None };
+    partial.add(request, reply, &found(results.next())?);
     if needs_count(request) {
-        partial.count(reply, &found(outcomes.next())?);
+        partial.count(reply, &found(results.next())?);
     }
     Ok(partial)
 }
 
-fn found(outcome: Option<Outcome<'_>>) -> Result<Found<'_>, Error> {
-    match outcome {
-        Some(Outcome::Found(found)) => Ok(found),
+fn found(result: Option<OperationResult<'_>>) -> Result<Found<'_>, Error> {
+    match result {
+        Some(OperationResult::Found(found)) => Ok(found),
         _ => Err(error::UNEXPECTED),
     }
 }
@@ -174,14 +174,14 @@ fn next(reply: &Bytes, found: &Found<'_>) -> Option<Bytes> {
     (found.more && !found.next.is_empty()).then(|| reply.slice_ref(found.next))
 }
 
-impl Partial {
+impl PartialRange {
     fn add(&mut self, request: &RangeRequest, reply: &Bytes, found: &Found<'_>) {
         if request.count_only {
             return self.count(reply, found);
         }
         self.response.kvs.extend(found.pairs.items().map(|pair| key_value(reply, pair)));
-        let is_full = self.reading.limit(request).is_some_and(|limit| self.response.kvs.len() as u64 >= limit);
-        self.next = next(reply, found).filter(|_| !is_full && self.reading != Reading::AtOnce);
+        let is_full = self.strategy.limit(request).is_some_and(|limit| self.response.kvs.len() as u64 >= limit);
+        self.next = next(reply, found).filter(|_| !is_full && self.strategy != ReadStrategy::AtOnce);
         self.response.more = found.more && self.next.is_none();
     }
 
@@ -195,21 +195,21 @@ impl Partial {
     }
 
     /// Reads what is missing, at the revision of the first piece.
-    pub async fn read_on(&mut self, call: &Call, request: &RangeRequest, revision: Revision) -> Result<(), Error> {
+    pub async fn read_rest(&mut self, call: &Call, request: &RangeRequest, revision: Revision) -> Result<(), Error> {
         let at = if request.revision > 0 { request.revision } else { revision.0.cast_signed() };
         let read = async |operation: Range<'_>| {
             call.execute(mode(request.serializable), super::request(Operation::Range(operation))).await
         };
         while let Some(key) = self.next.take() {
             let rest = RangeRequest { key, revision: at, ..request.clone() };
-            let (_, reply) = read(range(&rest, self.reading, self.response.kvs.len())).await?;
-            let found = found(Some(outcome(&reply)?))?;
+            let (_, reply) = read(range(&rest, self.strategy, self.response.kvs.len())).await?;
+            let found = found(Some(only_result(&reply)?))?;
             call.collect(reply.len() + found.count as usize * size_of::<KeyValue>())?;
             self.add(request, &reply, &found);
         }
         while let Some(key) = self.next_counted.take() {
             let (_, reply) = read(count(&RangeRequest { key, revision: at, ..request.clone() })).await?;
-            self.count(&reply, &found(Some(outcome(&reply)?))?);
+            self.count(&reply, &found(Some(only_result(&reply)?))?);
         }
         Ok(())
     }
@@ -222,7 +222,7 @@ impl Partial {
         if is_cut_first(request) {
             self.response.kvs.truncate(request.limit as usize + 1);
         }
-        if self.reading.sorts_here(request) {
+        if self.strategy.sorts_here(request) {
             sort(order(request), &mut self.response.kvs);
         }
         if request.limit > 0 && self.response.kvs.len() as u64 > request.limit.cast_unsigned() {

@@ -1,6 +1,6 @@
 //! Runs a [recipe](iosdb_store::recipes) of the store inside a call.
 
-use super::outcomes;
+use super::results;
 use crate::{
     calls::{Call, CallEvent},
     error::{self, Error},
@@ -79,7 +79,7 @@ impl<'c, R: Recipe> RecipeDriver<'c, R> {
         let outcome = self.call.submit(ask, payload, false).await?;
         self.step(RecipeInput::Outcome { request, outcome: outcome.clone() });
         Ok(error::result_of(outcome)
-            .and_then(|(revision, reply)| outcomes(&reply).map(drop).map(|()| (revision, reply))))
+            .and_then(|(revision, reply)| results(&reply).map(drop).map(|()| (revision, reply))))
     }
 
     async fn next_input(&mut self) -> Result<RecipeInput, Error> {

@@ -1,8 +1,8 @@
 //! Transactions: their checks, which come before anything is evaluated, and their translation.
 
 use super::{
-    keys, kv,
-    ranges::{self, Reading},
+    OperationResult, keys, kv,
+    ranges::{self, PartialRange, ReadStrategy},
 };
 use crate::{
     calls::Call,
@@ -20,7 +20,7 @@ use iosdb_core::{
     ids::{LeaseId, Revision},
 };
 use iosdb_store as store;
-use iosdb_store::{Keys, List, OPERATIONS_MAX, Operation, Outcome, Range, Relation, Target, codec::Item};
+use iosdb_store::{Keys, List, OPERATIONS_MAX, Operation, Range, Relation, Target, codec::Item as _};
 use std::collections::BTreeSet;
 
 /// Most compares, and most operations of each branch. This is etcd's default.
@@ -121,12 +121,12 @@ pub(super) fn writes(transaction: &TxnRequest) -> bool {
 }
 
 /// The request for the store, and how it is executed. `compacted` is the revision of the last compaction, or -1.
-pub(super) fn encode(transaction: &TxnRequest, rewrites: bool, reading: Reading, compacted: i64) -> (Ask, Bytes) {
+pub(super) fn encode(transaction: &TxnRequest, rewrites: bool, strategy: ReadStrategy, compacted: i64) -> (Ask, Bytes) {
     let mut request = Vec::new();
     if rewrites {
         Operation::AllowRewrites.encode(&mut request);
     }
-    push(transaction, reading, compacted, &mut request);
+    push(transaction, strategy, compacted, &mut request);
     let mode = if writes(transaction) { Ask::Write } else { ranges::mode(is_serializable(transaction)) };
     (mode, request.into())
 }
@@ -142,16 +142,16 @@ fn is_serializable(transaction: &TxnRequest) -> bool {
         })
 }
 
-fn push(transaction: &TxnRequest, reading: Reading, compacted: i64, out: &mut Vec<u8>) {
+fn push(transaction: &TxnRequest, strategy: ReadStrategy, compacted: i64, out: &mut Vec<u8>) {
     let mut compares = Vec::new();
     transaction.compare.iter().for_each(|compare| compare_in_store(compare).encode(&mut compares));
     let [then, otherwise] =
-        [&transaction.success, &transaction.failure].map(|list| operations(list, reading, compacted));
+        [&transaction.success, &transaction.failure].map(|list| operations(list, strategy, compacted));
     Operation::If { compares: List::new(&compares), then: List::new(&then), otherwise: List::new(&otherwise) }
         .encode(out);
 }
 
-fn operations(list: &[RequestOp], reading: Reading, compacted: i64) -> Vec<u8> {
+fn operations(list: &[RequestOp], strategy: ReadStrategy, compacted: i64) -> Vec<u8> {
     let mut out = Vec::new();
     for operation in list {
         match operation.request.as_ref().expect("it was checked") {
@@ -159,10 +159,10 @@ fn operations(list: &[RequestOp], reading: Reading, compacted: i64) -> Vec<u8> {
             Request::RequestRange(range) if range.revision < compacted.min(0) => {
                 Operation::Range(Range { at: Range::NEGATIVE, ..Range::new(Keys::One(&range.key)) }).encode(&mut out);
             }
-            Request::RequestRange(range) => ranges::push(range, reading, &mut out),
+            Request::RequestRange(range) => ranges::push(range, strategy, &mut out),
             Request::RequestPut(put) => kv::put_operation(put).encode(&mut out),
             Request::RequestDeleteRange(delete) => kv::delete_operation(delete).encode(&mut out),
-            Request::RequestTxn(nested) => push(nested, reading, compacted, &mut out),
+            Request::RequestTxn(nested) => push(nested, strategy, compacted, &mut out),
         }
     }
     out
@@ -214,43 +214,43 @@ fn compare_in_store(compare: &Compare) -> store::Compare<'_> {
 // ---- Responses.
 
 /// A response whose ranges may not be complete yet.
-pub(super) struct Partial<'a> {
+pub(super) struct PartialTxn<'a> {
     pub response: TxnResponse,
-    /// Incomplete ranges. Each is at this place: the positions in the lists of nested responses.
-    ranges: Vec<(Vec<usize>, &'a RangeRequest, ranges::Partial)>,
+    /// Incomplete ranges. The path of each has its index in each of the nested responses.
+    ranges: Vec<(Vec<usize>, &'a RangeRequest, PartialRange)>,
 }
 
 pub(super) fn take<'a>(
     transaction: &'a TxnRequest,
-    reading: Reading,
+    strategy: ReadStrategy,
     reply: &Bytes,
-    outcome: Outcome<'_>,
-) -> Result<Partial<'a>, Error> {
+    result: OperationResult<'_>,
+) -> Result<PartialTxn<'a>, Error> {
     let mut ranges = Vec::new();
-    let response = take_branch(transaction, reading, reply, outcome, &mut Vec::new(), &mut ranges)?;
-    Ok(Partial { response, ranges })
+    let response = take_branch(transaction, strategy, reply, result, &mut Vec::new(), &mut ranges)?;
+    Ok(PartialTxn { response, ranges })
 }
 
 fn take_branch<'a>(
     transaction: &'a TxnRequest,
-    reading: Reading,
+    strategy: ReadStrategy,
     reply: &Bytes,
-    outcome: Outcome<'_>,
-    place: &mut Vec<usize>,
-    incomplete: &mut Vec<(Vec<usize>, &'a RangeRequest, ranges::Partial)>,
+    result: OperationResult<'_>,
+    path: &mut Vec<usize>,
+    incomplete: &mut Vec<(Vec<usize>, &'a RangeRequest, PartialRange)>,
 ) -> Result<TxnResponse, Error> {
-    let Outcome::Branch { held, outcomes } = outcome else { return Err(error::UNEXPECTED) };
+    let OperationResult::Branch { held, outcomes: results } = result else { return Err(error::UNEXPECTED) };
     let operations = if held { &transaction.success } else { &transaction.failure };
-    let (mut outcomes, mut responses) = (outcomes.into_iter(), Vec::with_capacity(operations.len()));
+    let (mut results, mut responses) = (results.into_iter(), Vec::with_capacity(operations.len()));
     for (position, operation) in operations.iter().enumerate() {
-        place.push(position);
-        let mut next = || outcomes.next().ok_or(error::UNEXPECTED);
+        path.push(position);
+        let mut next = || results.next().ok_or(error::UNEXPECTED);
         let response = match operation.request.as_ref().expect("it was checked") {
             Request::RequestRange(range) => {
-                let partial = ranges::take(range, reading, reply, &mut outcomes)?;
+                let partial = ranges::take(range, strategy, reply, &mut results)?;
                 let is_complete = partial.is_complete();
                 if !is_complete {
-                    incomplete.push((place.clone(), range, partial));
+                    incomplete.push((path.clone(), range, partial));
                     Response::ResponseRange(Default::default())
                 } else {
                     Response::ResponseRange(partial.finish(range))
@@ -259,21 +259,21 @@ fn take_branch<'a>(
             Request::RequestPut(_) => Response::ResponsePut(kv::put_response(reply, &next()?)?),
             Request::RequestDeleteRange(_) => Response::ResponseDeleteRange(kv::delete_response(reply, &next()?)?),
             Request::RequestTxn(nested) => {
-                Response::ResponseTxn(take_branch(nested, reading, reply, next()?, place, incomplete)?)
+                Response::ResponseTxn(take_branch(nested, strategy, reply, next()?, path, incomplete)?)
             }
         };
         responses.push(ResponseOp { response: Some(response) });
-        place.pop();
+        path.pop();
     }
     Ok(TxnResponse { header: None, succeeded: held, responses })
 }
 
-impl Partial<'_> {
+impl PartialTxn<'_> {
     /// Reads what is missing of long ranges. Only transactions that do not write have any.
-    pub async fn read_on(&mut self, call: &Call, revision: Revision) -> Result<(), Error> {
-        for (place, request, mut partial) in std::mem::take(&mut self.ranges) {
-            partial.read_on(call, request, revision).await?;
-            let (last, nested) = place.split_last().expect("a range has a place");
+    pub async fn read_rest(&mut self, call: &Call, revision: Revision) -> Result<(), Error> {
+        for (path, request, mut partial) in std::mem::take(&mut self.ranges) {
+            partial.read_rest(call, request, revision).await?;
+            let (last, nested) = path.split_last().expect("a range has a path");
             let mut transaction = &mut self.response;
             for position in nested {
                 let response = transaction.responses[*position].response.as_mut();

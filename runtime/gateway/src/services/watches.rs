@@ -4,9 +4,9 @@
 //! revision, which is read linearizably. So the client sees every write that begins after the answer `created`, and
 //! none that ended before its request. A member without a leader serves watches from its own state, as in etcd.
 //!
-//! The member sends the events of each watch in order, and tells how far it has got. The client gets whole revisions.
-//! A notice of progress for a revision is sent only after every event up to it. If the member refuses a watch for the
-//! moment, it is opened again at the revision where it stopped.
+//! The member sends the events of each watch in order, and reports its progress. The client gets whole revisions.
+//! A progress notification for a revision is sent only after every event up to it. If the member refuses a watch for
+//! the moment, it is opened again at the revision where it stopped.
 
 use super::{decode, key_value, keys};
 use crate::{
@@ -38,20 +38,21 @@ const NO_WATCH: i64 = -1;
 const CREDIT: u32 = 1 << 20;
 /// Events in one message if the client asks for fragments, in bytes. Exceeded by one event at most.
 const FRAGMENT: usize = 1 << 20;
-/// How often a watch with `progress_notify` gets a notice while it has no events.
-const PROGRESS_EVERY: Span = Span::secs(5);
-/// How long to wait before a watch is opened again, or the current revision read again. The pause of a watch doubles
+/// How often a watch with `progress_notify` gets a notification while it has no events.
+const PROGRESS_INTERVAL: Span = Span::secs(5);
+/// How long to wait before a watch is opened again, or the current revision read again. The backoff of a watch doubles
 /// each time, up to [`RETRY_MAX`].
 const RETRY_AFTER: Span = Span::millis(100);
 const RETRY_MAX: Span = Span::secs(2);
 /// How many ended watches a stream remembers.
 const ENDED_MAX: usize = 1024;
 
-struct Opened {
-    /// Its number at the member; `None` while it waits to be opened again.
+/// One watch of a stream.
+struct StreamWatch {
+    /// Its id at the node; `None` while it waits to be opened again.
     tag: Option<RequestId>,
     reopen_at: Time,
-    pause: Span,
+    backoff: Span,
     payload: Bytes,
     start: Revision,
     /// Every event before this revision was sent.
@@ -61,17 +62,17 @@ struct Opened {
     /// The events of revision `next` so far, if it comes in parts. They wait even if the client takes fragments:
     /// clients expect no message of another watch between two fragments.
     parts: Vec<Bytes>,
-    notifies: bool,
+    wants_progress: bool,
     fragments: bool,
     /// The member was asked for its progress when this was the revision.
-    asked_at: Option<Revision>,
-    /// The client gets a notice with the answer.
-    is_due: bool,
+    progress_requested_at: Option<Revision>,
+    /// The client gets a notification with the answer.
+    is_notification_due: bool,
 }
 
-struct Stream<'c> {
+struct WatchStream<'c> {
     call: &'c Call,
-    watches: BTreeMap<i64, Opened>,
+    watches: BTreeMap<i64, StreamWatch>,
     tags: BTreeMap<RequestId, i64>,
     /// Watches that this member has ended. As in etcd, their clients may still cancel them, and get an answer.
     ended: BTreeSet<i64>,
@@ -82,13 +83,13 @@ struct Stream<'c> {
     handled: u64,
     /// The watches whose progress is not known yet, of those that a request for progress waits for.
     awaited: Option<BTreeSet<i64>>,
-    /// When to send notices and to open watches again.
-    notices_at: Option<Time>,
+    /// When to send notifications and to open watches again.
+    notify_at: Option<Time>,
     retry_at: Option<Time>,
 }
 
 pub async fn watch(call: &Call) -> Result<(), Error> {
-    let mut stream = Stream {
+    let mut stream = WatchStream {
         call,
         watches: BTreeMap::new(),
         tags: BTreeMap::new(),
@@ -97,29 +98,29 @@ pub async fn watch(call: &Call) -> Result<(), Error> {
         current: (0, Revision(0)),
         handled: 0,
         awaited: None,
-        notices_at: None,
+        notify_at: None,
         retry_at: None,
     };
     loop {
-        let deadline = [stream.retry_at, stream.notices_at].into_iter().flatten().min();
+        let deadline = [stream.retry_at, stream.notify_at].into_iter().flatten().min();
         match call.next_event(deadline).await {
             CallEvent::Message(message) => stream.handle(decode(message)?).await,
             // Events go on. A client of the JSON gateway, for example, sends all its requests at once.
             CallEvent::EndOfMessages => {}
-            CallEvent::WatchEvents { watch, next, payload } => stream.pass_on(watch, next, &payload).await,
+            CallEvent::WatchEvents { watch, next, payload } => stream.forward_events(watch, next, &payload).await,
             CallEvent::WatchRefused { watch, refusal } => stream.refused(watch, &refusal).await,
             CallEvent::Timeout => stream.wake(),
         }
     }
 }
 
-impl Stream<'_> {
+impl WatchStream<'_> {
     async fn handle(&mut self, request: WatchRequest) {
         self.handled += 1;
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => self.create(create).await,
             Some(RequestUnion::CancelRequest(cancel)) => self.cancel(cancel.watch_id).await,
-            Some(RequestUnion::ProgressRequest(_)) => self.ask_for_progress().await,
+            Some(RequestUnion::ProgressRequest(_)) => self.request_stream_progress().await,
             None => {}
         }
     }
@@ -173,25 +174,25 @@ impl Stream<'_> {
             self.last = id + 1;
         }
         self.call.send(&WatchResponse { header, watch_id: id, created: true, ..Default::default() }).await;
-        let opened = Opened {
+        let watch = StreamWatch {
             tag: None,
             reopen_at: Time::ZERO,
-            pause: RETRY_AFTER,
+            backoff: RETRY_AFTER,
             payload: watch.to_bytes(),
             start,
             next: start,
             consumed: 0,
             parts: Vec::new(),
-            notifies: create.progress_notify,
+            wants_progress: create.progress_notify,
             fragments: create.fragment,
-            asked_at: None,
-            is_due: false,
+            progress_requested_at: None,
+            is_notification_due: false,
         };
-        self.watches.insert(id, opened);
+        self.watches.insert(id, watch);
         self.open(id);
         self.join_progress(id);
         if create.progress_notify {
-            self.notices_at.get_or_insert(self.call.now() + PROGRESS_EVERY);
+            self.notify_at.get_or_insert(self.call.now() + PROGRESS_INTERVAL);
         }
     }
 
@@ -233,8 +234,8 @@ impl Stream<'_> {
         true
     }
 
-    /// Sends events to the client, and a notice of progress if one is due.
-    async fn pass_on(&mut self, tag: RequestId, next: Revision, payload: &Bytes) {
+    /// Sends events to the client, and a progress notification if one is due.
+    async fn forward_events(&mut self, tag: RequestId, next: Revision, payload: &Bytes) {
         let Some(id) = self.tags.get(&tag).copied() else { return };
         let watch = self.watches.get_mut(&id).expect("its tag is known");
         // Every event before `next` is in this response or in earlier ones.
@@ -253,18 +254,18 @@ impl Stream<'_> {
         if next > watch.next {
             send_events(self.call, &base, &watch.take_parts(self.call), watch.fragments).await;
         }
-        (watch.next, watch.pause) = (next, RETRY_AFTER);
+        (watch.next, watch.backoff) = (next, RETRY_AFTER);
         watch.consumed += payload.len() as u32;
         if watch.consumed >= CREDIT / 2 {
             self.call.add_credit(tag, std::mem::take(&mut watch.consumed));
         }
-        let Some(asked_at) = watch.asked_at else { return };
-        if next <= asked_at {
-            // The member has more to read. Without another question, it says nothing if it finds no events.
+        let Some(progress_requested_at) = watch.progress_requested_at else { return };
+        if next <= progress_requested_at {
+            // The member has more to read. Without another request, it sends nothing if it finds no events.
             return self.call.add_credit(tag, 0);
         }
-        watch.asked_at = None;
-        if std::mem::take(&mut watch.is_due) && payload.is_empty() {
+        watch.progress_requested_at = None;
+        if std::mem::take(&mut watch.is_notification_due) && payload.is_empty() {
             self.call.send(&base).await;
         }
         if let Some(awaited) = &mut self.awaited {
@@ -290,8 +291,8 @@ impl Stream<'_> {
             Refusal::Overloaded { .. } => because(error::TOO_MANY_REQUESTS.text.into_owned()),
             Refusal::Invalid(_) | Refusal::TooLarge { .. } => because(refusal.to_string()),
             _ => {
-                watch.reopen_at = self.call.now() + watch.pause;
-                watch.pause = Span((2 * watch.pause.0).min(RETRY_MAX.0));
+                watch.reopen_at = self.call.now() + watch.backoff;
+                watch.backoff = Span((2 * watch.backoff.0).min(RETRY_MAX.0));
                 self.retry_at = Some(self.retry_at.map_or(watch.reopen_at, |other| other.min(watch.reopen_at)));
                 return;
             }
@@ -310,7 +311,7 @@ impl Stream<'_> {
         self.report_progress().await;
     }
 
-    /// Opens watches again, and asks for the progress of those whose clients want notices.
+    /// Opens watches again, and asks for the progress of those whose clients want notifications.
     fn wake(&mut self) {
         let now = self.call.now();
         if self.retry_at.is_some_and(|time| time <= now) {
@@ -320,13 +321,13 @@ impl Stream<'_> {
             self.retry_at = later.into_iter().min().map(|(reopen_at, _)| reopen_at);
             due.into_iter().for_each(|(_, id)| self.open(id));
         }
-        if self.notices_at.is_some_and(|time| time <= now) {
+        if self.notify_at.is_some_and(|time| time <= now) {
             let revision = self.call.member(|member| member.status.revision);
-            let mut notified = self.watches.values_mut().filter(|watch| watch.notifies).peekable();
-            self.notices_at = notified.peek().is_some().then_some(now + PROGRESS_EVERY);
+            let mut notified = self.watches.values_mut().filter(|watch| watch.wants_progress).peekable();
+            self.notify_at = notified.peek().is_some().then_some(now + PROGRESS_INTERVAL);
             for watch in notified.filter(|watch| !watch.is_future(revision)) {
-                watch.is_due = true;
-                watch.ask(self.call, revision);
+                watch.is_notification_due = true;
+                watch.request_progress(self.call, revision);
             }
         }
     }
@@ -335,12 +336,12 @@ impl Stream<'_> {
 
     /// The answer has the number -1, and comes when the progress of every watch is known. As in etcd, there is none
     /// while a watch waits for a revision in the future.
-    async fn ask_for_progress(&mut self) {
+    async fn request_stream_progress(&mut self) {
         let revision = self.call.member(|member| member.status.revision);
         if self.watches.values().any(|watch| watch.is_future(revision)) {
             return;
         }
-        self.watches.values_mut().for_each(|watch| watch.ask(self.call, revision));
+        self.watches.values_mut().for_each(|watch| watch.request_progress(self.call, revision));
         self.awaited = Some(self.watches.keys().copied().collect());
         self.report_progress().await;
     }
@@ -353,7 +354,7 @@ impl Stream<'_> {
             self.awaited = None;
         } else {
             awaited.insert(id);
-            watch.ask(self.call, revision);
+            watch.request_progress(self.call, revision);
         }
     }
 
@@ -370,7 +371,7 @@ impl Stream<'_> {
     }
 }
 
-impl Opened {
+impl StreamWatch {
     fn is_future(&self, revision: Revision) -> bool {
         self.start > revision.next()
     }
@@ -381,8 +382,8 @@ impl Opened {
     }
 
     /// Asks the member for the progress of this watch. If it is not open, the first response after that has it.
-    fn ask(&mut self, call: &Call, revision: Revision) {
-        self.asked_at = Some(revision);
+    fn request_progress(&mut self, call: &Call, revision: Revision) {
+        self.progress_requested_at = Some(revision);
         self.tag.into_iter().for_each(|tag| call.add_credit(tag, 0));
     }
 }

@@ -11,7 +11,7 @@ const CONNECTION: ConnectionId = ConnectionId(9);
 /// A connection that speaks HTTP/1.1.
 struct JsonClient {
     world: World,
-    said: String,
+    received: String,
 }
 
 impl JsonClient {
@@ -19,7 +19,7 @@ impl JsonClient {
         let mut world = World::new();
         world.gateway.connect(CONNECTION);
         world.run();
-        Self { world, said: String::new() }
+        Self { world, received: String::new() }
     }
 
     fn send(&mut self, text: &str) {
@@ -34,15 +34,15 @@ impl JsonClient {
             if output.is_empty() {
                 return;
             }
-            self.said += str::from_utf8(&output).unwrap();
+            self.received += str::from_utf8(&output).unwrap();
         }
     }
 
     /// The response so far.
     fn take(&mut self) -> (u16, String) {
         self.read();
-        let said = std::mem::take(&mut self.said);
-        let (head, body) = said.split_once("\r\n\r\n").unwrap_or_else(|| panic!("no response: {said:?}"));
+        let received = std::mem::take(&mut self.received);
+        let (head, body) = received.split_once("\r\n\r\n").unwrap_or_else(|| panic!("no response: {received:?}"));
         (head[9..12].parse().unwrap(), body.to_owned())
     }
 
@@ -147,7 +147,7 @@ fn lines(mut body: &str) -> Vec<Value> {
 }
 
 #[test]
-fn a_watch_is_a_line_for_each_answer_and_ends_with_its_client() {
+fn watch_streams_one_line_per_response_until_disconnect() {
     let mut client = JsonClient::new();
     let create = json!({"create_request": {"key": "YQ=="}});
     let (status, body) = client.post("/v3/watch", "", &create.to_string());
@@ -157,7 +157,7 @@ fn a_watch_is_a_line_for_each_answer_and_ends_with_its_client() {
     for (value, revision) in [("1", "2"), ("2", "3")] {
         client.world.put("a", value);
         client.read();
-        let events = lines(&std::mem::take(&mut client.said));
+        let events = lines(&std::mem::take(&mut client.received));
         assert_eq!(events.len(), 1);
         assert_eq!(events[0]["result"]["events"][0]["kv"]["mod_revision"], revision);
     }
@@ -169,7 +169,7 @@ fn a_watch_is_a_line_for_each_answer_and_ends_with_its_client() {
 }
 
 #[test]
-fn leases_are_kept_by_one_line_each() {
+fn keep_alive_streams_one_line_per_lease() {
     let mut client = JsonClient::new();
     let granted = client.call("/v3/lease/grant", &json!({"TTL": 60, "ID": 0}));
     let id = granted["ID"].as_str().unwrap();

@@ -32,7 +32,7 @@ fn every_reply_has_the_current_revision_and_a_term() {
 }
 
 #[test]
-fn the_end_of_a_range_is_empty_for_one_key_and_zero_for_all_that_follow() {
+fn range_end_selects_one_key_an_interval_or_all_following_keys() {
     let mut world = World::new();
     ["a", "aa", "b", "c"].iter().for_each(|key| _ = world.put(key, "v"));
     for (end, expected) in [("", vec!["a"]), ("b", vec!["a", "aa"]), ("\0", vec!["a", "aa", "b", "c"]), ("Z", vec![])] {
@@ -46,7 +46,7 @@ fn the_end_of_a_range_is_empty_for_one_key_and_zero_for_all_that_follow() {
 }
 
 #[test]
-fn the_count_ignores_limit_and_filters_and_more_tells_of_another_key() {
+fn count_ignores_limit_and_filters() {
     let mut world = World::new();
     ["a", "b", "c", "d"].iter().for_each(|key| _ = world.put(key, "v"));
     let mut read = |request: RangeRequest| {
@@ -64,7 +64,7 @@ fn the_count_ignores_limit_and_filters_and_more_tells_of_another_key() {
 }
 
 #[test]
-fn ranges_are_sorted_before_they_are_cut() {
+fn sort_applies_before_limit() {
     let mut world = World::new();
     [("a", "3"), ("b", "1"), ("c", "2"), ("a", "4")].iter().for_each(|(key, value)| _ = world.put(key, value));
     let cases = [
@@ -89,7 +89,7 @@ fn ranges_are_sorted_before_they_are_cut() {
 }
 
 #[test]
-fn a_range_longer_than_one_reply_of_the_store_is_whole() {
+fn large_range_is_read_in_pages() {
     let mut world = World::new();
     // More bytes than one reply has, and then more keys than one read visits.
     (0..5).for_each(|number| _ = world.put(&format!("long{number}"), &"v".repeat(1 << 19)));
@@ -105,7 +105,7 @@ fn a_range_longer_than_one_reply_of_the_store_is_whole() {
 }
 
 #[test]
-fn a_range_that_the_store_cannot_sort_is_sorted_all_the_same() {
+fn gateway_sorts_a_range_too_large_for_the_store() {
     let mut world = World::new();
     [("a", "3"), ("b", "1"), ("c", "2")].iter().for_each(|(key, value)| _ = world.put(key, &value.repeat(900_000)));
     let sorted = |limit| {
@@ -138,7 +138,7 @@ fn more_is_true_only_if_a_key_follows_at_that_revision() {
 }
 
 #[test]
-fn writes_return_what_was_there_and_keep_what_they_are_told_to() {
+fn writes_honour_prev_kv_ignore_value_and_ignore_lease() {
     let mut world = World::new();
     let put = |world: &mut World, request: PutRequest| {
         world.call::<PutResponse>("/etcdserverpb.KV/Put", &PutRequest { key: bytes("a"), ..request })
@@ -160,7 +160,7 @@ fn writes_return_what_was_there_and_keep_what_they_are_told_to() {
 }
 
 #[test]
-fn a_deletion_without_keys_makes_no_revision() {
+fn empty_delete_keeps_the_revision() {
     let mut world = World::new();
     ["a", "b"].iter().for_each(|key| _ = world.put(key, "v"));
     let request = DeleteRangeRequest { key: bytes("a"), range_end: bytes("\0"), prev_kv: true };
@@ -172,7 +172,7 @@ fn a_deletion_without_keys_makes_no_revision() {
 }
 
 #[test]
-fn the_compacted_revision_can_be_read_but_none_before_it() {
+fn reads_below_the_compacted_revision_fail() {
     let mut world = World::new();
     (0..4).for_each(|_| _ = world.put("a", "v"));
     let compact = |world: &mut World, revision| {

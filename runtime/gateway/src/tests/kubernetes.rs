@@ -50,13 +50,13 @@ fn delete(world: &mut World, key: &str, revision: i64) -> Result<i64, i64> {
     written(&commit(world, key, CompareTarget::Mod, TargetUnion::ModRevision(revision), delete))
 }
 
-fn page(world: &mut World, from: &str, revision: i64) -> Result<RangeResponse, super::Failure> {
+fn page(world: &mut World, from: &str, revision: i64) -> Result<RangeResponse, super::CodeAndText> {
     let range = RangeRequest { key: bytes(from), range_end: bytes(PODS.1), limit: 2, revision, ..Default::default() };
     world.range(&range)
 }
 
 #[test]
-fn an_object_changes_only_if_its_writer_has_seen_its_last_revision() {
+fn update_requires_the_latest_mod_revision() {
     let mut world = World::new();
     let pod = "/registry/pods/a";
     assert_eq!(write(&mut world, pod, "1", 0, 0), Ok(2));
@@ -68,7 +68,7 @@ fn an_object_changes_only_if_its_writer_has_seen_its_last_revision() {
 }
 
 #[test]
-fn a_list_has_one_revision_and_a_watch_goes_on_from_there() {
+fn watch_continues_from_the_revision_of_a_list() {
     let mut world = World::new();
     for pod in ["a", "b", "c"] {
         write(&mut world, &format!("/registry/pods/{pod}"), "1", 0, 0).unwrap();
@@ -106,7 +106,7 @@ fn a_list_has_one_revision_and_a_watch_goes_on_from_there() {
 }
 
 #[test]
-fn api_servers_compact_by_turns() {
+fn api_servers_take_turns_to_compact() {
     let mut world = World::new();
     let compact = |world: &mut World, version| {
         let put = PutRequest { key: bytes("compact_rev_key"), value: bytes("1"), ..Default::default() };
@@ -126,7 +126,7 @@ fn api_servers_compact_by_turns() {
 }
 
 #[test]
-fn events_end_with_a_lease_that_nobody_refreshes() {
+fn events_expire_with_their_lease() {
     let mut world = World::new();
     let grant = LeaseGrantRequest { ttl: 3600, id: 0 };
     let lease: LeaseGrantResponse = world.call("/etcdserverpb.Lease/LeaseGrant", &grant).unwrap();
@@ -139,7 +139,7 @@ fn events_end_with_a_lease_that_nobody_refreshes() {
 }
 
 #[test]
-fn the_version_is_one_whose_progress_an_api_server_trusts() {
+fn reported_version_enables_progress_requests() {
     let mut world = World::new();
     let status: StatusResponse = world.call("/etcdserverpb.Maintenance/Status", &StatusRequest {}).unwrap();
     let version: Vec<u32> = status.version.split('.').map(|part| part.parse().unwrap()).collect();

@@ -11,7 +11,7 @@ use crate::{
 };
 use iosdb_core::time::Span;
 
-fn grant(world: &mut World, ttl: i64, id: i64) -> Result<LeaseGrantResponse, super::Failure> {
+fn grant(world: &mut World, ttl: i64, id: i64) -> Result<LeaseGrantResponse, super::CodeAndText> {
     world.call("/etcdserverpb.Lease/LeaseGrant", &LeaseGrantRequest { ttl, id })
 }
 
@@ -19,12 +19,12 @@ fn time_to_live(world: &mut World, id: i64) -> LeaseTimeToLiveResponse {
     world.call("/etcdserverpb.Lease/LeaseTimeToLive", &LeaseTimeToLiveRequest { id, keys: true }).unwrap()
 }
 
-fn attach(world: &mut World, key: &str, lease: i64) -> Result<PutResponse, super::Failure> {
+fn attach(world: &mut World, key: &str, lease: i64) -> Result<PutResponse, super::CodeAndText> {
     world.call("/etcdserverpb.KV/Put", &PutRequest { key: bytes(key), lease, ..Default::default() })
 }
 
 #[test]
-fn grants_choose_an_id_and_raise_a_short_time() {
+fn grant_chooses_an_id_and_raises_a_short_ttl() {
     let mut world = World::new();
     let chosen = grant(&mut world, 0, 0).unwrap();
     assert!(chosen.id > 0 && chosen.ttl == 1, "{chosen:?}");
@@ -37,7 +37,7 @@ fn grants_choose_an_id_and_raise_a_short_time() {
 }
 
 #[test]
-fn the_keys_of_a_lease_end_with_it_at_one_revision() {
+fn keys_of_a_lease_are_deleted_at_one_revision() {
     let mut world = World::new();
     grant(&mut world, 10, 7).unwrap();
     ["a", "b", "c"].iter().for_each(|key| _ = attach(&mut world, key, 7).unwrap());
@@ -60,7 +60,7 @@ fn the_keys_of_a_lease_end_with_it_at_one_revision() {
 }
 
 #[test]
-fn a_refresh_of_a_lost_lease_is_answered_with_zero() {
+fn keep_alive_of_an_expired_lease_returns_ttl_zero() {
     let mut world = World::new();
     grant(&mut world, 10, 7).unwrap();
     let mut stream = world.open("/etcdserverpb.Lease/LeaseKeepAlive", &[]);

@@ -83,7 +83,7 @@ fn replies_count_as_memory_until_the_socket_takes_them() {
 }
 
 #[test]
-fn a_client_that_pings_and_never_reads_is_not_read_either() {
+fn ping_flood_meets_backpressure() {
     const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
     const SETTINGS: &[u8] = &[0, 0, 0, 4, 0, 0, 0, 0, 0];
     const PING: [u8; 17] = [0, 0, 8, 6, 0, 0, 0, 0, 0, 1, 2, 3, 4, 5, 6, 7, 8];
@@ -103,7 +103,7 @@ fn a_client_that_pings_and_never_reads_is_not_read_either() {
 }
 
 #[test]
-fn a_reply_that_is_too_long_ends_its_call_and_not_the_connection() {
+fn oversized_reply_fails_only_its_call() {
     let mut world = World::new();
     world.limit(Limits { reply: 2 * MIB, ..Limits::default() });
     (0..10).for_each(|number| put(&mut world, &number.to_string(), MIB));

@@ -1,6 +1,6 @@
 //! Locks and elections for clients without a recipe of their own.
 
-use super::{Client, World, bytes, failure};
+use super::{TestCall, World, bytes, failure};
 use crate::{
     Code,
     messages::{
@@ -30,7 +30,7 @@ fn lock(lease: i64) -> LockRequest {
 }
 
 #[test]
-fn a_lock_goes_to_those_who_wait_in_their_order() {
+fn lock_is_granted_in_queue_order() {
     let mut world = world();
     let held: LockResponse = world.call("/v3lockpb.Lock/Lock", &lock(0xa)).unwrap();
     assert_eq!(held.key, "m/a");
@@ -52,10 +52,10 @@ fn a_lock_goes_to_those_who_wait_in_their_order() {
 }
 
 #[test]
-fn a_lock_that_is_cancelled_while_its_key_is_written_leaves_none_behind() {
+fn lock_cancelled_during_its_write_leaves_no_key() {
     for is_lost in [false, true] {
         let mut world = world();
-        world.stuck = Some(Vec::new());
+        world.stalled = Some(Vec::new());
         let mut call = world.open("/v3lockpb.Lock/Lock", &[]);
         call.send(&lock(0xa));
         call.close();
@@ -66,7 +66,7 @@ fn a_lock_that_is_cancelled_while_its_key_is_written_leaves_none_behind() {
             // The write times out, and may still be executed. So a deletion follows it.
             world.wait(Span::secs(7));
             world.wait(Span::secs(1));
-            let keys: BTreeSet<_> = world.stuck.iter().flatten().map(|(_, request)| request.key()).collect();
+            let keys: BTreeSet<_> = world.stalled.iter().flatten().map(|(_, request)| request.key()).collect();
             assert_eq!(keys.len(), 2);
         }
         assert_eq!(world.member().status.revision.0, 1);
@@ -78,7 +78,7 @@ fn a_lock_that_is_cancelled_while_its_key_is_written_leaves_none_behind() {
 }
 
 #[test]
-fn without_a_lease_the_server_makes_one_that_ends() {
+fn lock_without_a_lease_gets_one_that_expires() {
     let mut world = World::new();
     let held: LockResponse = world.call("/v3lockpb.Lock/Lock", &lock(0)).unwrap();
     assert!(held.key.starts_with(b"m/"));
@@ -88,7 +88,7 @@ fn without_a_lease_the_server_makes_one_that_ends() {
 }
 
 #[test]
-fn a_leader_is_observed_until_it_resigns() {
+fn leader_is_observed_until_it_resigns() {
     let mut world = world();
     let name = || bytes("e");
     let leader = |world: &mut World| {
@@ -121,7 +121,7 @@ fn a_leader_is_observed_until_it_resigns() {
 }
 
 /// Begins a call that has to wait.
-fn queue(world: &mut World, path: &str, request: &impl prost::Message) -> Client {
+fn queue(world: &mut World, path: &str, request: &impl prost::Message) -> TestCall {
     let mut call = world.open(path, &[]);
     call.send(request);
     call.close();
@@ -185,7 +185,7 @@ fn waiter_keeps_its_position_through_an_outage() {
     let mut world = world();
     world.call::<LockResponse>("/v3lockpb.Lock/Lock", &lock(0xa)).unwrap();
     let mut waiting = queue(&mut world, "/v3lockpb.Lock/Lock", &lock(0xb));
-    world.stuck = Some(Vec::new());
+    world.stalled = Some(Vec::new());
     world.execute(Access::Write, &encode_list(&[Operation::delete(b"m/a")])).unwrap();
     world.wait(Span::secs(10));
     assert_eq!((waiting.next::<LockResponse>(&mut world), waiting.failure()), (None, None));

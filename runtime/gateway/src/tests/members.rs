@@ -1,6 +1,6 @@
 //! The service `Cluster`.
 
-use super::{Failure, World, failure};
+use super::{CodeAndText, World, failure};
 use crate::{
     Code,
     messages::etcdserverpb::{
@@ -58,14 +58,14 @@ fn ids(members: &[Member]) -> String {
     members.iter().map(|member| format!("{}{}", member.id, if member.is_learner { "?" } else { "" })).collect()
 }
 
-fn add(world: &mut World, url: &str, is_learner: bool) -> Result<String, Failure> {
+fn add(world: &mut World, url: &str, is_learner: bool) -> Result<String, CodeAndText> {
     let request = MemberAddRequest { peer_ur_ls: vec![url.to_owned()], is_learner };
     let added: MemberAddResponse = world.call("/etcdserverpb.Cluster/MemberAdd", &request)?;
     Ok(format!("{} in {}", ids(added.member.as_slice()), ids(&added.members)))
 }
 
 #[test]
-fn members_are_named_by_addresses_that_clients_can_reach() {
+fn member_list_has_client_urls() {
     let list = MemberListRequest { linearizable: true };
     let listed: MemberListResponse = World::new().call("/etcdserverpb.Cluster/MemberList", &list).unwrap();
     let facts: Vec<_> = listed.members.iter().map(|member| (&member.name[..], &member.client_ur_ls)).collect();
@@ -75,7 +75,7 @@ fn members_are_named_by_addresses_that_clients_can_reach() {
 }
 
 #[test]
-fn a_member_is_added_once_it_has_joined() {
+fn member_add_requires_a_joined_learner() {
     let mut world = World::new();
     let (code, text) = add(&mut world, "http://h7:1", false).unwrap_err();
     assert!(

@@ -52,8 +52,8 @@ struct World {
     pub leader: Option<NodeId>,
     role: Role,
     roster: Roster,
-    /// Requests of the store stay here while it is `stuck`.
-    pub stuck: Option<Vec<(ConnectionId, ClientRequest)>>,
+    /// Requests of the store stay here while it is `stalled`.
+    pub stalled: Option<Vec<(ConnectionId, ClientRequest)>>,
     watches: BTreeMap<u64, Watched>,
     snapshots_asked: u32,
     applied: u64,
@@ -65,7 +65,7 @@ struct World {
 }
 
 /// The code and the text of a failed call.
-type Failure = (Code, String);
+type CodeAndText = (Code, String);
 
 impl World {
     fn new() -> Self {
@@ -78,7 +78,7 @@ impl World {
             leader: Some(NodeId(1)),
             role: Role::Follower,
             roster: members::roster(),
-            stuck: None,
+            stalled: None,
             watches: BTreeMap::new(),
             snapshots_asked: 0,
             applied: 0,
@@ -140,8 +140,8 @@ impl World {
     }
 
     fn wait(&mut self, span: Span) {
-        // A session reconnects if its inquiries about a stuck request get no answer in time.
-        let (end, step) = (self.now + span, if self.stuck.is_some() { Span::millis(100) } else { span });
+        // A session reconnects if its inquiries about a stalled request get no answer in time.
+        let (end, step) = (self.now + span, if self.stalled.is_some() { Span::millis(100) } else { span });
         while self.now < end {
             self.now = end.min(self.now + step);
             self.run();
@@ -179,9 +179,9 @@ impl World {
             ClientRequest { tag, body: Body::Suggest, .. } => ClientResponse::Done { tag },
             ClientRequest { body: Body::Write { .. }, .. }
             | ClientRequest { body: Body::Read { mode: ReadMode::Leader, .. }, .. }
-                if self.stuck.is_some() =>
+                if self.stalled.is_some() =>
             {
-                return self.stuck.as_mut().expect("it is").push((connection, request));
+                return self.stalled.as_mut().expect("it is").push((connection, request));
             }
             ClientRequest { body: Body::Write { session, sequence, payload, .. }, .. } => match self
                 .execute(Access::Write, &payload)
@@ -292,13 +292,13 @@ impl World {
     }
 
     /// Opens a call.
-    fn open(&mut self, path: &str, headers: &[(&'static str, &str)]) -> Client {
+    fn open(&mut self, path: &str, headers: &[(&'static str, &str)]) -> TestCall {
         let call = self.client.open(path, headers).unwrap().expect("there is room for another call");
-        Client { call, end: None }
+        TestCall { call, end: None }
     }
 
     /// Makes a call with one request and one reply.
-    fn call<R: Message + Default>(&mut self, path: &str, request: &impl Message) -> Result<R, Failure> {
+    fn call<R: Message + Default>(&mut self, path: &str, request: &impl Message) -> Result<R, CodeAndText> {
         let mut client = self.open(path, &[]);
         client.send(request);
         client.close();
@@ -313,10 +313,10 @@ impl World {
         self.call::<PutResponse>("/etcdserverpb.KV/Put", &request).unwrap().header.unwrap().revision
     }
 
-    /// Executes the requests that are stuck, and lets further ones pass.
+    /// Executes the requests that are stalled, and lets further ones pass.
     fn release(&mut self) {
-        let stuck = self.stuck.take().expect("requests are stuck");
-        stuck.into_iter().for_each(|(connection, request)| self.handle(connection, request));
+        let stalled = self.stalled.take().expect("requests are stalled");
+        stalled.into_iter().for_each(|(connection, request)| self.handle(connection, request));
         self.run();
     }
 
@@ -326,7 +326,7 @@ impl World {
         self.gateway.connect(CONNECTION);
     }
 
-    fn range(&mut self, request: &RangeRequest) -> Result<RangeResponse, Failure> {
+    fn range(&mut self, request: &RangeRequest) -> Result<RangeResponse, CodeAndText> {
         self.call("/etcdserverpb.KV/Range", request)
     }
 }
@@ -336,25 +336,25 @@ fn bytes(text: &str) -> Bytes {
 }
 
 /// One call as its client sees it.
-struct Client {
-    call: client::Call,
+struct TestCall {
+    call: client::ClientCall,
     end: Option<Result<(), CallError>>,
 }
 
-impl Deref for Client {
-    type Target = client::Call;
-    fn deref(&self) -> &client::Call {
+impl Deref for TestCall {
+    type Target = client::ClientCall;
+    fn deref(&self) -> &client::ClientCall {
         &self.call
     }
 }
 
-impl DerefMut for Client {
-    fn deref_mut(&mut self) -> &mut client::Call {
+impl DerefMut for TestCall {
+    fn deref_mut(&mut self) -> &mut client::ClientCall {
         &mut self.call
     }
 }
 
-impl Client {
+impl TestCall {
     /// The next message, if there is one without further events.
     fn next<R: Message + Default>(&mut self, world: &mut World) -> Option<R> {
         loop {
@@ -374,12 +374,12 @@ impl Client {
     }
 
     /// The result of the call, if it has ended with an error.
-    fn failure(&self) -> Option<Failure> {
+    fn failure(&self) -> Option<CodeAndText> {
         let error = self.end.clone()?.err()?;
         Some((error.code, error.text))
     }
 }
 
-fn failure<T>(code: Code, text: &str) -> Result<T, Failure> {
+fn failure<T>(code: Code, text: &str) -> Result<T, CodeAndText> {
     Err((code, text.to_owned()))
 }

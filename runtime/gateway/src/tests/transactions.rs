@@ -1,6 +1,6 @@
 //! Transactions, and what is refused before anything is evaluated.
 
-use super::{Failure, World, bytes, failure};
+use super::{CodeAndText, World, bytes, failure};
 use crate::{
     Code,
     messages::etcdserverpb::{
@@ -32,7 +32,7 @@ fn nested(success: Vec<RequestOp>, failure: Vec<RequestOp>) -> RequestOp {
     op(Request::RequestTxn(TxnRequest { compare: Vec::new(), success, failure }))
 }
 
-fn execute(world: &mut World, transaction: &TxnRequest) -> Result<TxnResponse, Failure> {
+fn execute(world: &mut World, transaction: &TxnRequest) -> Result<TxnResponse, CodeAndText> {
     world.call("/etcdserverpb.KV/Txn", transaction)
 }
 
@@ -55,7 +55,7 @@ fn a_transaction_is_one_revision_and_reads_its_own_writes() {
 }
 
 #[test]
-fn an_absent_key_has_zeros_but_no_value() {
+fn absent_key_compares_as_zero_but_has_no_value() {
     let mut world = World::new();
     world.put("a", "1");
     let mut holds = |key: &str, target: CompareTarget, result: CompareResult, union: Option<TargetUnion>| {
@@ -80,7 +80,7 @@ fn an_absent_key_has_zeros_but_no_value() {
 }
 
 #[test]
-fn the_compares_of_nested_transactions_see_the_state_before() {
+fn nested_compares_see_the_state_before_the_transaction() {
     let mut world = World::new();
     let absent = Compare { key: bytes("a"), ..Default::default() };
     let inner = TxnRequest { compare: vec![absent], success: vec![put("b")], failure: vec![] };
@@ -90,7 +90,7 @@ fn the_compares_of_nested_transactions_see_the_state_before() {
 }
 
 #[test]
-fn a_key_is_written_once_in_each_branch() {
+fn duplicate_key_in_a_branch_is_refused() {
     let duplicate = failure(Code::InvalidArgument, "etcdserver: duplicate key given in txn request");
     let mut world = World::new();
     for refused in [
@@ -136,7 +136,7 @@ fn invalid_transactions_have_the_errors_of_etcd() {
 }
 
 #[test]
-fn long_ranges_in_a_transaction_that_only_reads_are_whole() {
+fn read_only_transaction_returns_complete_ranges() {
     let mut world = World::new();
     (0..5).for_each(|number| _ = world.put(&format!("{number}"), &"v".repeat(1 << 19)));
     let all = || {
@@ -154,7 +154,7 @@ fn long_ranges_in_a_transaction_that_only_reads_are_whole() {
 }
 
 #[test]
-fn operations_before_the_first_write_have_the_revision_before_it() {
+fn reads_before_the_first_write_have_the_previous_revision() {
     let mut world = World::new();
     let response = execute(&mut world, &then(vec![get("a"), delete("x", ""), put("a"), get("a")])).unwrap();
     let header = |operation: ResponseOp| match operation.response.unwrap() {
@@ -168,7 +168,7 @@ fn operations_before_the_first_write_have_the_revision_before_it() {
 }
 
 #[test]
-fn a_deletion_without_an_end_may_be_followed_by_a_put() {
+fn put_may_follow_an_open_ended_delete() {
     let mut world = World::new();
     world.put("b", "old");
     assert!(execute(&mut world, &then(vec![delete("a", "\0"), put("b")])).is_ok());

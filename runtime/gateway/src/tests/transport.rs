@@ -71,7 +71,7 @@ fn garbage_closes_the_connection() {
 #[test]
 fn an_unknown_outcome_is_reported_as_a_timeout() {
     let mut world = World::new();
-    world.stuck = Some(Vec::new());
+    world.stalled = Some(Vec::new());
     let mut call = world.open("/etcdserverpb.KV/Put", &[]);
     call.send(&PutRequest { key: bytes("a"), ..Default::default() });
     assert_eq!(call.next::<PutResponse>(&mut world), None);
@@ -85,7 +85,7 @@ fn clients_that_require_a_leader_get_an_error_without_one() {
     let mut world = World::new();
     let watch = "/etcdserverpb.Watch/Watch";
     let mut running = world.open(watch, &[("hasleader", "true")]);
-    let mut patient = world.open(watch, &[]);
+    let mut tolerant = world.open(watch, &[]);
     world.run();
     world.leader = None;
     world.run();
@@ -97,13 +97,13 @@ fn clients_that_require_a_leader_get_an_error_without_one() {
     assert_eq!((running.next::<StatusResponse>(&mut world), running.failure()), (None, None));
     world.wait(Span::secs(2));
     assert_eq!((running.next::<StatusResponse>(&mut world), running.failure()), (None, no_leader));
-    assert_eq!((patient.next::<StatusResponse>(&mut world), patient.failure()), (None, None));
+    assert_eq!((tolerant.next::<StatusResponse>(&mut world), tolerant.failure()), (None, None));
 }
 
 #[test]
-fn a_write_is_not_refused_after_it_was_sent() {
+fn sent_write_never_fails_with_no_leader() {
     let mut world = World::new();
-    world.stuck = Some(Vec::new());
+    world.stalled = Some(Vec::new());
     let mut call = world.open("/etcdserverpb.KV/Put", &[("hasleader", "true")]);
     call.send(&PutRequest { key: bytes("a"), ..Default::default() });
     world.run();
@@ -116,7 +116,7 @@ fn a_write_is_not_refused_after_it_was_sent() {
 }
 
 #[test]
-fn the_leadership_moves_to_a_member_by_its_id() {
+fn move_leader_transfers_to_a_member_id() {
     let mut world = World::new();
     let status = |world: &mut World| {
         world.call::<StatusResponse>("/etcdserverpb.Maintenance/Status", &StatusRequest {}).unwrap()
@@ -132,7 +132,7 @@ fn the_leadership_moves_to_a_member_by_its_id() {
 }
 
 #[test]
-fn what_is_missing_says_so() {
+fn unsupported_methods_return_errors() {
     let mut world = World::new();
     let mut call = |path| world.call::<MemberAddResponse>(path, &MemberAddRequest::default()).unwrap_err();
     assert_eq!(
@@ -179,7 +179,7 @@ fn a_snapshot_ends_with_its_checksum() {
 }
 
 #[test]
-fn a_connection_ends_if_only_its_client_could_go_on() {
+fn idle_connection_times_out() {
     let mut world = World::new();
     let idle_until = |world: &World| world.gateway.deadline_of(CONNECTION);
     world.put("a", "1");
@@ -280,7 +280,7 @@ fn bad_compressed_messages_are_refused() {
 }
 
 #[test]
-fn one_turn_decompresses_only_a_share() {
+fn decompression_is_limited_per_turn() {
     let mut world = World::new();
     world.put("a", "opens the session");
     let put = PutRequest { key: bytes("a"), value: vec![0; 1 << 20].into(), ..Default::default() };
@@ -298,7 +298,7 @@ fn one_turn_decompresses_only_a_share() {
 }
 
 #[test]
-fn a_learner_refuses_what_it_cannot_serve() {
+fn learner_serves_only_serializable_reads() {
     let mut world = World::new();
     world.role = Role::Learner;
     let mut read = |serializable| world.range(&RangeRequest { key: bytes("a"), serializable, ..Default::default() });

@@ -1,6 +1,6 @@
 //! Watches: their order, their limits and their progress.
 
-use super::{Client, World, bytes};
+use super::{TestCall, World, bytes};
 use crate::{
     messages::{
         etcdserverpb::{
@@ -17,11 +17,11 @@ use iosdb_core::{
     time::Span,
 };
 
-fn open(world: &mut World) -> Client {
+fn open(world: &mut World) -> TestCall {
     world.open("/etcdserverpb.Watch/Watch", &[])
 }
 
-fn create(stream: &mut Client, create: WatchCreateRequest) {
+fn create(stream: &mut TestCall, create: WatchCreateRequest) {
     stream.send(&WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
 }
 
@@ -29,12 +29,12 @@ fn watch(key: &str, start_revision: i64) -> WatchCreateRequest {
     WatchCreateRequest { key: bytes(key), start_revision, ..Default::default() }
 }
 
-fn ask_for_progress(stream: &mut Client) {
+fn ask_for_progress(stream: &mut TestCall) {
     stream.send(&WatchRequest { request_union: Some(RequestUnion::ProgressRequest(WatchProgressRequest {})) });
 }
 
 /// All responses so far, in short.
-fn told(stream: &mut Client, world: &mut World) -> Vec<String> {
+fn responses(stream: &mut TestCall, world: &mut World) -> Vec<String> {
     std::iter::from_fn(|| stream.next::<WatchResponse>(world)).map(|response| short(&response)).collect()
 }
 
@@ -57,7 +57,7 @@ fn short(response: &WatchResponse) -> String {
 }
 
 #[test]
-fn created_comes_first_and_in_the_order_of_the_requests() {
+fn created_responses_come_first_and_in_request_order() {
     let mut world = World::new();
     world.put("a", "1");
     let mut stream = open(&mut world);
@@ -66,15 +66,15 @@ fn created_comes_first_and_in_the_order_of_the_requests() {
     create(&mut stream, WatchCreateRequest { watch_id: 1, ..watch("a", 0) });
     create(&mut stream, WatchCreateRequest { range_end: bytes("a"), ..watch("b", 0) });
     let expected = ["0 created r2", "1 created r2", "-1 created canceled r2", "-1 created canceled r2", "1 +a@2 r2"];
-    assert_eq!(told(&mut stream, &mut world), expected);
+    assert_eq!(responses(&mut stream, &mut world), expected);
     world.put("a", "2");
-    assert_eq!(told(&mut stream, &mut world), ["0 +a@3 r3", "1 +a@3 r3"]);
+    assert_eq!(responses(&mut stream, &mut world), ["0 +a@3 r3", "1 +a@3 r3"]);
     stream.send(&WatchRequest { request_union: Some(RequestUnion::CancelRequest(WatchCancelRequest { watch_id: 0 })) });
-    assert_eq!(told(&mut stream, &mut world), ["0 canceled r3"]);
+    assert_eq!(responses(&mut stream, &mut world), ["0 canceled r3"]);
     world.put("a", "3");
-    assert_eq!(told(&mut stream, &mut world), ["1 +a@4 r4"]);
+    assert_eq!(responses(&mut stream, &mut world), ["1 +a@4 r4"]);
     create(&mut stream, watch("b", 0));
-    assert_eq!(told(&mut stream, &mut world), ["2 created r4"]);
+    assert_eq!(responses(&mut stream, &mut world), ["2 created r4"]);
     assert_eq!(world.gateway.watches(), 2);
     drop(stream);
     world.run();
@@ -82,30 +82,30 @@ fn created_comes_first_and_in_the_order_of_the_requests() {
 }
 
 #[test]
-fn a_watch_that_cannot_be_created_yet_ends_no_others() {
+fn delayed_creation_does_not_end_other_watches() {
     let mut world = World::new();
     let mut stream = open(&mut world);
     create(&mut stream, watch("a", 0));
-    assert_eq!(told(&mut stream, &mut world), ["0 created r1"]);
-    world.stuck = Some(Vec::new());
+    assert_eq!(responses(&mut stream, &mut world), ["0 created r1"]);
+    world.stalled = Some(Vec::new());
     create(&mut stream, watch("a", 0));
     world.run();
-    let (connection, read) = world.stuck.take().unwrap().pop().unwrap();
+    let (connection, read) = world.stalled.take().unwrap().pop().unwrap();
     let refusal = Refusal::TooLarge { limit: 0, actual: 1 };
     world.gateway.node_responded(world.now, connection, ClientResponse::Refused { request: read.key(), refusal });
-    assert_eq!((told(&mut stream, &mut world), stream.failure()), (vec![], None));
+    assert_eq!((responses(&mut stream, &mut world), stream.failure()), (vec![], None));
     world.wait(Span::secs(1));
-    assert_eq!(told(&mut stream, &mut world), ["1 created r1"]);
+    assert_eq!(responses(&mut stream, &mut world), ["1 created r1"]);
     world.put("a", "1");
-    assert_eq!(told(&mut stream, &mut world), ["0 +a@2 r2", "1 +a@2 r2"]);
+    assert_eq!(responses(&mut stream, &mut world), ["0 +a@2 r2", "1 +a@2 r2"]);
 }
 
 #[test]
-fn a_refused_watch_is_opened_again_less_and_less_often() {
+fn refused_watch_is_reopened_with_backoff() {
     let mut world = World::new();
     let mut stream = open(&mut world);
     create(&mut stream, watch("a", 0));
-    assert_eq!(told(&mut stream, &mut world), ["0 created r1"]);
+    assert_eq!(responses(&mut stream, &mut world), ["0 created r1"]);
     let refuse = |world: &mut World, refusal: &Refusal| {
         let tags = std::mem::take(&mut world.watches).into_keys();
         let refused = tags.map(|tag| {
@@ -130,14 +130,14 @@ fn a_refused_watch_is_opened_again_less_and_less_often() {
     assert!((5..12).contains(&refusals), "{refusals} in ten seconds");
     world.wait(Span::secs(2));
     world.put("a", "1");
-    assert_eq!(told(&mut stream, &mut world), ["0 +a@2 r2"]);
+    assert_eq!(responses(&mut stream, &mut world), ["0 +a@2 r2"]);
     // Without room for it, the client has to know.
     refuse(&mut world, &Refusal::OVERLOADED);
-    assert_eq!(told(&mut stream, &mut world), ["0 canceled r2"]);
+    assert_eq!(responses(&mut stream, &mut world), ["0 canceled r2"]);
 }
 
 #[test]
-fn filters_and_previous_entries_are_those_that_were_asked_for() {
+fn watch_honours_filters_and_prev_kv() {
     let mut world = World::new();
     let mut stream = open(&mut world);
     let all = || WatchCreateRequest { range_end: bytes("\0"), prev_kv: true, ..watch("a", 0) };
@@ -149,7 +149,7 @@ fn filters_and_previous_entries_are_those_that_were_asked_for() {
     let delete = DeleteRangeRequest { key: bytes("a"), ..Default::default() };
     assert!(world.call::<DeleteRangeResponse>("/etcdserverpb.KV/DeleteRange", &delete).is_ok());
     let expected = ["0 created r1", "1 created r1", "0 +a@2 r2", "0 +a@3x r3", "0 -a@4y r4", "1 -a@4y r4"];
-    assert_eq!(told(&mut stream, &mut world), expected);
+    assert_eq!(responses(&mut stream, &mut world), expected);
 }
 
 /// A store at revision 5 that is compacted at revision 4.
@@ -162,49 +162,49 @@ fn compacted() -> World {
 }
 
 #[test]
-fn a_watch_below_the_compaction_is_created_and_then_canceled() {
+fn compacted_watch_is_created_and_then_canceled() {
     let mut world = compacted();
     let mut stream = open(&mut world);
     create(&mut stream, watch("a", 3));
     create(&mut stream, watch("a", 5));
     let expected = ["0 created r5", "1 created r5", "0 canceled compacted 4 r0", "1 +a@5 r5"];
-    assert_eq!(told(&mut stream, &mut world), expected);
+    assert_eq!(responses(&mut stream, &mut world), expected);
     stream.send(&WatchRequest { request_union: Some(RequestUnion::CancelRequest(WatchCancelRequest { watch_id: 0 })) });
     create(&mut stream, watch("a", -1));
-    assert_eq!(told(&mut stream, &mut world), ["0 canceled r5", "-1 created canceled r5"]);
+    assert_eq!(responses(&mut stream, &mut world), ["0 canceled r5", "-1 created canceled r5"]);
 }
 
 #[test]
-fn a_watch_from_the_future_gets_neither_older_events_nor_progress() {
+fn future_watch_gets_no_older_events_and_no_progress() {
     let mut world = World::new();
     let mut stream = open(&mut world);
     create(&mut stream, WatchCreateRequest { progress_notify: true, ..watch("a", 4) });
     ask_for_progress(&mut stream);
     world.put("a", "1");
     world.wait(Span::secs(20));
-    assert_eq!(told(&mut stream, &mut world), ["0 created r1"]);
+    assert_eq!(responses(&mut stream, &mut world), ["0 created r1"]);
     world.put("a", "2");
     world.put("a", "3");
-    assert_eq!(told(&mut stream, &mut world), ["0 +a@4 r4"]);
+    assert_eq!(responses(&mut stream, &mut world), ["0 +a@4 r4"]);
 }
 
 #[test]
-fn progress_is_told_on_request_and_to_idle_watches_that_want_it() {
+fn progress_is_sent_on_request_and_with_progress_notify() {
     let mut world = World::new();
     let mut stream = open(&mut world);
     // It comes even without watches, and if nothing was ever written.
     ask_for_progress(&mut stream);
-    assert_eq!(told(&mut stream, &mut world), ["-1 r1"]);
+    assert_eq!(responses(&mut stream, &mut world), ["-1 r1"]);
     create(&mut stream, watch("a", 0));
     create(&mut stream, WatchCreateRequest { progress_notify: true, ..watch("b", 0) });
     ask_for_progress(&mut stream);
-    assert_eq!(told(&mut stream, &mut world), ["0 created r1", "1 created r1", "-1 r1"]);
+    assert_eq!(responses(&mut stream, &mut world), ["0 created r1", "1 created r1", "-1 r1"]);
     world.put("c", "1");
     ask_for_progress(&mut stream);
-    assert_eq!(told(&mut stream, &mut world), ["-1 r2"]);
+    assert_eq!(responses(&mut stream, &mut world), ["-1 r2"]);
     world.put("c", "2");
     world.wait(Span::secs(5));
-    assert_eq!(told(&mut stream, &mut world), ["1 r3"]);
+    assert_eq!(responses(&mut stream, &mut world), ["1 r3"]);
 }
 
 #[test]
@@ -234,15 +234,15 @@ fn requested_progress_waits_for_watches_that_were_created_meanwhile() {
     (0..9).for_each(|_| _ = world.put("a", &"v".repeat(1000)));
     let mut stream = open(&mut world);
     create(&mut stream, watch("b", 0));
-    assert_eq!(told(&mut stream, &mut world), ["0 created r10"]);
+    assert_eq!(responses(&mut stream, &mut world), ["0 created r10"]);
     ask_for_progress(&mut stream);
     create(&mut stream, watch("a", 8));
     let expected = ["1 created r10", "1 +a@8 r8", "1 +a@9 r9", "1 +a@10 r10", "-1 r10"];
-    assert_eq!(told(&mut stream, &mut world), expected);
+    assert_eq!(responses(&mut stream, &mut world), expected);
     // A watch that starts in the future prevents an answer.
     ask_for_progress(&mut stream);
     create(&mut stream, watch("a", 99));
-    assert_eq!(told(&mut stream, &mut world), ["2 created r10"]);
+    assert_eq!(responses(&mut stream, &mut world), ["2 created r10"]);
 }
 
 #[test]
@@ -251,11 +251,11 @@ fn requested_progress_does_not_wait_for_a_watch_that_has_ended() {
     let mut stream = open(&mut world);
     create(&mut stream, watch("a", 3));
     ask_for_progress(&mut stream);
-    assert_eq!(told(&mut stream, &mut world), ["0 created r5", "0 canceled compacted 4 r0", "-1 r5"]);
+    assert_eq!(responses(&mut stream, &mut world), ["0 created r5", "0 canceled compacted 4 r0", "-1 r5"]);
 }
 
 #[test]
-fn a_long_revision_is_divided_only_if_the_client_asks_for_that() {
+fn large_revision_is_fragmented_only_on_request() {
     let mut world = World::new();
     let put = |key| PutRequest { key: bytes(key), value: bytes(&"v".repeat(380_000)), ..Default::default() };
     let puts = ["a", "b", "c", "d"].map(|key| RequestOp { request: Some(Request::RequestPut(put(key))) });
@@ -266,19 +266,19 @@ fn a_long_revision_is_divided_only_if_the_client_asks_for_that() {
     {
         let mut stream = open(&mut world);
         create(&mut stream, WatchCreateRequest { fragment, range_end: bytes("\0"), ..watch("a", 2) });
-        assert_eq!(told(&mut stream, &mut world)[1..], events);
+        assert_eq!(responses(&mut stream, &mut world)[1..], events);
     }
 }
 
 #[test]
-fn previous_entries_all_come_or_the_watch_ends_with_the_reason() {
+fn prev_kv_is_complete_or_the_watch_is_canceled() {
     for (reply, is_served) in [(16 << 20, true), (4 << 20, false)] {
         let mut world = World::new();
         world.limit(crate::Limits { reply, ..Default::default() });
         (0..12).for_each(|key| _ = world.put(&format!("{key}"), &"v".repeat(1 << 19)));
         let mut stream = open(&mut world);
         create(&mut stream, WatchCreateRequest { range_end: bytes("\0"), prev_kv: true, ..watch("0", 0) });
-        assert_eq!(told(&mut stream, &mut world), ["0 created r13"]);
+        assert_eq!(responses(&mut stream, &mut world), ["0 created r13"]);
         let delete = DeleteRangeRequest { key: bytes("0"), range_end: bytes("\0"), prev_kv: false };
         assert!(world.call::<DeleteRangeResponse>("/etcdserverpb.KV/DeleteRange", &delete).is_ok());
         let response: WatchResponse = stream.next(&mut world).unwrap();

@@ -7,7 +7,7 @@ use iosdb_core::{
     time::{Span, Time},
 };
 use iosdb_gateway::{
-    client::{Call, CallError, Client},
+    client::{CallError, Client, ClientCall},
     messages::{
         etcdserverpb::{
             LeaseLeasesRequest, LeaseLeasesResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, RangeRequest,
@@ -25,25 +25,25 @@ use std::{
 };
 
 /// The first possible key. As the end of a range it means that there is none.
-pub const FIRST: Bytes = Bytes::from_static(b"\0");
+pub const FIRST_KEY: Bytes = Bytes::from_static(b"\0");
 /// Maximum number of keys in one reply.
 const PAGE_MAX: i64 = 1000;
 /// Maximum number of calls at the same time.
 const CALLS_MAX: usize = 64;
 
-pub struct Source {
+pub struct EtcdClient {
     stream: Stream,
     client: Client,
     clock: Clock,
     /// How long the server may send nothing while a call waits.
     timeout: Span,
-    watch: Option<Call>,
+    watch: Option<ClientCall>,
     /// Keys in the next page. It becomes shorter when a page is too long for a reply, and then grows again.
     page: i64,
     received: Vec<u8>,
 }
 
-impl Source {
+impl EtcdClient {
     /// Connects to a URL without a path.
     pub fn connect(url: &str, tls: &Tls, timeout: Span) -> Result<Self, CallError> {
         let address = url.split_once("://").map_or(url, |(_, address)| address);
@@ -62,7 +62,7 @@ impl Source {
 
     /// The current revision.
     pub fn revision(&mut self) -> Result<i64, CallError> {
-        let request = RangeRequest { key: FIRST, count_only: true, ..Default::default() };
+        let request = RangeRequest { key: FIRST_KEY, count_only: true, ..Default::default() };
         let response: RangeResponse = self.call("/etcdserverpb.KV/Range", &request)?;
         Ok(response.header.unwrap_or_default().revision)
     }
@@ -71,7 +71,8 @@ impl Source {
     pub fn page(&mut self, from: &Bytes, revision: i64) -> Result<(Vec<KeyValue>, bool), CallError> {
         loop {
             let limit = self.page;
-            let request = RangeRequest { key: from.clone(), range_end: FIRST, limit, revision, ..Default::default() };
+            let request =
+                RangeRequest { key: from.clone(), range_end: FIRST_KEY, limit, revision, ..Default::default() };
             match self.call::<RangeResponse>("/etcdserverpb.KV/Range", &request) {
                 Err(error) if error.is_too_long() && limit > 1 => self.page = limit / 2,
                 response => {
@@ -110,7 +111,8 @@ impl Source {
     pub fn call_all(&mut self, path: &str, requests: &[impl Message]) -> Result<Vec<Result<(), CallError>>, CallError> {
         let mut results = Vec::new();
         for some in requests.chunks(CALLS_MAX) {
-            let calls: Vec<Call> = some.iter().map(|request| self.open(path, request)).collect::<Result<_, _>>()?;
+            let calls: Vec<ClientCall> =
+                some.iter().map(|request| self.open(path, request)).collect::<Result<_, _>>()?;
             for call in calls {
                 match self.reply(call) {
                     // Each further call would wait for the timeout too.
@@ -124,7 +126,7 @@ impl Source {
 
     /// Watches all keys, in place of an earlier watch.
     pub fn watch(&mut self, start_revision: i64) -> Result<(), CallError> {
-        let (key, range_end) = (FIRST, FIRST);
+        let (key, range_end) = (FIRST_KEY, FIRST_KEY);
         let create = WatchCreateRequest { key, range_end, start_revision, fragment: true, ..Default::default() };
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         self.watch = Some(self.open("/etcdserverpb.Watch/Watch", &request)?);
@@ -132,7 +134,7 @@ impl Source {
     }
 
     /// The next response of the watch, if there is one before `deadline`.
-    pub fn watched(&mut self, deadline: Time) -> Result<Option<WatchResponse>, CallError> {
+    pub fn next_watch_response(&mut self, deadline: Time) -> Result<Option<WatchResponse>, CallError> {
         loop {
             let watch = self.watch.as_mut().expect("a watch is open");
             match watch.poll_next::<WatchResponse>()? {
@@ -160,30 +162,30 @@ impl Source {
     }
 
     /// Begins a call with one message. A member without a leader refuses it.
-    fn open(&mut self, path: &str, request: &impl Message) -> Result<Call, CallError> {
+    fn open(&mut self, path: &str, request: &impl Message) -> Result<ClientCall, CallError> {
         loop {
             if let Some(mut call) = self.client.open(path, &[("hasleader", "true")])? {
                 call.send(request);
                 return Ok(call);
             }
-            self.expect_more()?;
+            self.receive_or_time_out()?;
         }
     }
 
     /// Waits for the only reply to a call.
-    fn reply<R: Message + Default>(&mut self, mut call: Call) -> Result<R, CallError> {
+    fn reply<R: Message + Default>(&mut self, mut call: ClientCall) -> Result<R, CallError> {
         call.close();
         let mut reply = None;
         loop {
             match call.poll_next()? {
                 Poll::Ready(Some(message)) => reply = Some(message),
                 Poll::Ready(None) => return reply.ok_or_else(|| CallError::lost("a call has ended without a reply")),
-                Poll::Pending => self.expect_more()?,
+                Poll::Pending => self.receive_or_time_out()?,
             }
         }
     }
 
-    fn expect_more(&mut self) -> Result<(), CallError> {
+    fn receive_or_time_out(&mut self) -> Result<(), CallError> {
         let deadline = self.now() + self.timeout;
         match self.turn(deadline)? {
             true => Ok(()),
