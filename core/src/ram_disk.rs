@@ -4,6 +4,17 @@
 use crate::interface::{DiskAction, DiskError, DiskResult, FileId, ReadDisk};
 use alloc::{collections::BTreeMap, vec, vec::Vec};
 
+/// A disk whose operations take no time.
+pub trait InstantDisk: ReadDisk + Default {
+    fn perform(&mut self, action: &DiskAction) -> DiskResult;
+}
+
+impl InstantDisk for RamDisk {
+    fn perform(&mut self, action: &DiskAction) -> DiskResult {
+        RamDisk::perform(self, action)
+    }
+}
+
 /// The content of each file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RamDisk {

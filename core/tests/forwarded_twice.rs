@@ -2,16 +2,15 @@
 
 use bytes::Bytes;
 use iosdb_core::{
-    Node, NodeConfig,
+    RamCluster,
     configuration::{Configuration, ConfigurationDraft},
-    ids::{ConnectionId, DiskNonce, NodeId, Revision, Sequence},
+    ids::{ConnectionId, NodeId, Revision, Sequence},
     interface::{Input, Note, Output},
-    journal,
     message::{Body, ClientRequest, ClientResponse, PeerMessage, Refusal},
     options::{Options, Participant},
-    ram_disk::RamDisk,
+    ram_cluster::{Envelope, Step, StepObserver},
     service::{Access, Applied, Captured, Objection, Service, session::BATCH_REPLY_BYTES_MAX},
-    time::{Span, Time},
+    time::Span,
 };
 
 /// Answers `long` with more than the replies of one batch may have.
@@ -46,81 +45,42 @@ impl Service for Long {
     }
 }
 
-fn open(members: &[NodeId]) -> (Vec<Node<Long>>, Vec<RamDisk>) {
-    let draft = ConfigurationDraft { members: members.to_vec(), ..Default::default() };
-    let configuration = Configuration::new(draft).unwrap();
-    let open = |node: &NodeId| {
-        let mut disk = RamDisk::default();
-        for action in journal::format(*node, DiskNonce(node.0.into()), &configuration) {
-            disk.perform(&action);
+/// The refusals that the client gets. The second write must never be executed.
+struct Refusals(Vec<Refusal>);
+
+impl StepObserver for Refusals {
+    fn observe(&mut self, step: &Step<'_>) {
+        for output in step.outputs {
+            match output {
+                Output::Note(Note::Executed { sequence: Sequence(2), .. }) => panic!("it was refused"),
+                Output::Reply { response: ClientResponse::Refused { refusal, .. }, .. } => self.0.push(refusal.clone()),
+                _ => {}
+            }
         }
-        let options = Options { participant: Participant::Forward, ..Options::default() };
-        let config = NodeConfig { node: *node, configuration: configuration.clone(), options };
-        (Node::open(config, Long, node.0.into(), Time::ZERO, &mut disk).unwrap(), disk)
-    };
-    members.iter().map(open).unzip()
+    }
 }
 
 #[test]
 fn a_second_copy_of_a_refused_write_is_not_executed() {
-    let members: Vec<NodeId> = (0..3).map(NodeId).collect();
-    let (mut nodes, mut disks) = open(&members);
-    let client = |request| Input::Client { connection: ConnectionId(1), request };
-    let link = |n: usize| members.iter().map(move |peer| (n, Input::Link { peer: *peer, up: true }));
-    let mut inputs: Vec<(usize, Input)> = (0..3).flat_map(link).collect();
-    let (mut now, mut out, mut follower, mut copy) = (Time::ZERO, Vec::new(), None, None);
-    let (mut refused, mut is_delivered) = (None, false);
-    while now < Time::ZERO + Span::secs(10) {
-        let due = |n: &usize| nodes[*n].deadline().filter(|(time, _)| inputs.is_empty() || *time <= now);
-        if let Some(n) = (0..3).filter(|n| due(n).is_some()).min_by_key(|n| due(n)) {
-            now = now.max(due(&n).unwrap().0);
-            inputs.push((n, Input::Wake));
-        }
-        for (n, input) in std::mem::take(&mut inputs) {
-            nodes[n].step(now, input, &mut out);
-            for output in out.drain(..) {
-                match output {
-                    Output::Send { to, message } => {
-                        let arrivals: Vec<_> = to
-                            .iter()
-                            .map(|peer| {
-                                (usize::from(peer.0), Input::Peer { from: members[n], message: message.clone() })
-                            })
-                            .collect();
-                        if matches!(&message, PeerMessage::Forward { batch, .. } if batch.len() == 2) {
-                            copy = arrivals.first().cloned();
-                        }
-                        inputs.extend(arrivals);
-                    }
-                    Output::Disk { op, action } => {
-                        inputs.push((n, Input::Disk { op, result: disks[n].perform(&action) }));
-                    }
-                    Output::Note(Note::WindowOpened { .. }) => follower = Some((n + 1) % 3),
-                    Output::Note(Note::Executed { sequence: Sequence(2), .. }) => panic!("it was refused"),
-                    Output::Reply { response: ClientResponse::Registered { session, .. }, .. } => {
-                        for (sequence, text) in [(1, "long"), (2, "short")] {
-                            let (sequence, acked, payload) = (Sequence(sequence), Sequence(0), Bytes::from(text));
-                            inputs.push((
-                                n,
-                                client(ClientRequest::new(
-                                    0,
-                                    Body::Write { session, sequence, acked, timeout: Span::FOREVER, payload },
-                                )),
-                            ));
-                        }
-                    }
-                    Output::Reply { response: ClientResponse::Refused { refusal, .. }, .. } => {
-                        refused = Some(refusal);
-                        is_delivered = copy.is_some();
-                        inputs.extend(copy.take());
-                    }
-                    _ => {}
-                }
-            }
-        }
-        if let Some(n) = follower.take_if(|n| nodes[*n].status().leader.is_some()) {
-            inputs.push((n, client(ClientRequest::new(1, Body::Register))));
-        }
+    let draft = ConfigurationDraft { members: (0..3).map(NodeId).collect(), ..Default::default() };
+    let options = Options { participant: Participant::Forward, ..Options::default() };
+    let mut cluster: RamCluster<_, _> =
+        RamCluster::formatted(Configuration::new(draft).unwrap(), options, Long, Refusals(Vec::new()));
+    cluster.start_all();
+    assert!(cluster.elect(NodeId(0)));
+    let follower = NodeId(1);
+    let session = cluster.register(follower);
+    for (sequence, text) in [(1, "long"), (2, "short")] {
+        let (sequence, acked, payload) = (Sequence(sequence), Sequence(0), Bytes::from(text));
+        let request = ClientRequest::new(0, Body::Write { session, sequence, acked, timeout: Span::FOREVER, payload });
+        cluster.feed(follower, Input::Client { connection: ConnectionId(1), request });
     }
-    assert_eq!((refused, is_delivered), (Some(Refusal::OVERLOADED), true));
+    cluster.finish_turn(follower);
+    let has_both =
+        |envelope: &&Envelope| matches!(&envelope.message, PeerMessage::Forward { batch, .. } if batch.len() == 2);
+    let copy = cluster.network.iter().find(has_both).expect("both writes are forwarded together").clone();
+    cluster.run_for(Span::millis(200));
+    assert_eq!(cluster.observer.0, [Refusal::OVERLOADED]);
+    cluster.deliver(copy);
+    cluster.run_for(Span::secs(10));
 }

@@ -13,58 +13,60 @@
 //! Frames get valid checksums. A frame that still does not decode is ignored.
 
 use crate::{
-    directory::Directory,
+    cluster::{Cluster, config, formatted, pass_time},
     frame::with_checksums,
-    member::{Member, config},
 };
 use bytes::Bytes;
 use iosdb_core::{
     configuration::{Change, ConfigurationDraft},
     ids::{ConnectionId, DiskNonce, Epoch, NodeId, Revision, Sequence, SessionId},
     interface::Input,
-    journal,
-    message::{Admin, Body, ClientRequest, ClientResponse, PeerMessage, ReadMode, Role},
+    message::{Admin, Body, ClientRequest, ReadMode},
     options::Seal,
     time::Span,
     wire::{Encoder, Framed, decode_frame},
 };
 use iosdb_store::{Keys, Operation, Watch, request};
-use std::{mem, sync::OnceLock};
+use std::sync::OnceLock;
 
 const MEMBERS: u8 = 3;
+const LEADER: NodeId = NodeId(0);
+const FOLLOWER: NodeId = NodeId(1);
+const THIRD: NodeId = NodeId(2);
 const CLIENT: ConnectionId = ConnectionId(1);
 
 /// A node must not panic on any message, and all of its own messages must fit a frame. It may stop itself, for example
 /// because a peer lies about commits or its own disk refuses an operation.
 pub fn conversation(bytes: &[u8]) {
     let Some((role, mut rest)) = bytes.split_first() else { return };
-    let scene = scene();
-    let listener = if role % 2 == 0 { scene.leader } else { scene.follower };
-    let others: Vec<NodeId> = (0..MEMBERS).map(NodeId).filter(|node| *node != listener).collect();
-    let mut member = scene.members[usize::from(listener.0)].clone();
+    let (id, others) = roles(*role);
+    let mut cluster = scene().alone[usize::from(id.0)].clone();
     while let Some((step, after)) = rest.split_first() {
         rest = after;
-        match step {
+        let input = match step {
             0x00..0x80 => {
-                if let Some(message) = take_frame::<PeerMessage>(&mut rest) {
-                    member.feed(Input::Peer { from: others[usize::from(step % 2)], message });
-                }
+                take_frame(&mut rest).map(|message| Input::Peer { from: others[usize::from(step % 2)], message })
             }
-            0x80..0xc0 => {
-                if let Some(request) = take_frame::<ClientRequest>(&mut rest) {
-                    member.feed(Input::Client { connection: CLIENT, request });
-                }
+            0x80..0xc0 => take_frame(&mut rest).map(|request| Input::Client { connection: CLIENT, request }),
+            0xc0..0xe0 => cluster.perform_disk(id),
+            0xe0..0xf0 => {
+                pass_time(&mut cluster, id);
+                None
             }
-            0xc0..0xe0 => drop(member.perform()),
-            0xe0..0xf0 => member.pass_time(),
-            0xf0..=0xff => {
-                member.feed(Input::Link { peer: others[usize::from(step / 2 % 2)], up: step % 2 == 1 });
-            }
+            0xf0..=0xff => Some(Input::Link { peer: others[usize::from(step / 2 % 2)], up: step % 2 == 1 }),
+        };
+        if let Some(input) = input {
+            cluster.feed(id, input);
         }
     }
-    member.settle();
-    member.pass_time();
-    member.node().status();
+    cluster.finish_turn(id);
+    pass_time(&mut cluster, id);
+    cluster.nodes().for_each(|node| drop(node.status()));
+}
+
+/// The node that the first byte of an input selects, and the two others.
+fn roles(role: u8) -> (NodeId, [NodeId; 2]) {
+    if role.is_multiple_of(2) { (LEADER, [FOLLOWER, THIRD]) } else { (FOLLOWER, [LEADER, THIRD]) }
 }
 
 /// Takes a frame off the front of `rest`, limited by its lengths.
@@ -76,141 +78,64 @@ fn take_frame<M: Framed>(rest: &mut &[u8]) -> Option<M> {
 
 /// A working cluster that every input starts with. It is created once.
 struct Scene {
-    members: Vec<Member>,
-    leader: NodeId,
-    follower: NodeId,
+    cluster: Cluster,
     session: SessionId,
-    /// Messages that are not delivered yet.
-    queue: Vec<(NodeId, NodeId, PeerMessage)>,
-    /// Messages that the tested nodes have received since the start, for the samples.
-    heard: Vec<(NodeId, NodeId, PeerMessage)>,
+    /// The cluster with only the leader, and with only the follower, because each input copies one.
+    alone: [Cluster; 2],
 }
 
 fn scene() -> &'static Scene {
     static SCENE: OnceLock<Scene> = OnceLock::new();
     SCENE.get_or_init(|| {
-        let mut scene = Scene::found();
-        scene.write(1, b"A");
-        scene.write(2, b"B");
-        scene.run();
-        scene
+        let mut cluster = formatted(MEMBERS, Seal::Lazy);
+        cluster.start_all();
+        assert!(cluster.elect(LEADER));
+        let session = cluster.register(LEADER);
+        write(&mut cluster, session, 1, b"A");
+        write(&mut cluster, session, 2, b"B");
+        cluster.settle();
+        cluster.observer.0.clear();
+        let alone = [0, 1].map(|role| {
+            let mut alone = cluster.clone();
+            roles(role).1.into_iter().for_each(|other| alone.replace_disk(other, []));
+            alone
+        });
+        Scene { cluster, session, alone }
     })
 }
 
-impl Scene {
-    /// Three new members that connect, found their cluster and elect a leader, with which a client registers.
-    fn found() -> Self {
-        let members = (0..MEMBERS).map(|node| {
-            let config = config(node, MEMBERS, Seal::Lazy);
-            let mut disk = Directory::default();
-            for action in journal::format(NodeId(node), DiskNonce(u128::from(node) + 1), &config.configuration) {
-                disk.perform(&action);
-            }
-            Member::open(config, disk).expect("a fresh directory opens")
-        });
-        let (leader, follower) = (NodeId(0), NodeId(0));
-        let session = SessionId { index: Default::default(), position: 0 };
-        let mut scene =
-            Self { members: members.collect(), leader, follower, session, queue: Vec::new(), heard: Vec::new() };
-        scene.members.iter_mut().for_each(Member::settle);
-        for (node, peer) in (0..MEMBERS).flat_map(|node| (0..MEMBERS).map(move |peer| (node, peer))) {
-            if node != peer {
-                scene.members[usize::from(node)].feed(Input::Link { peer: NodeId(peer), up: true });
-            }
-        }
-        let leads = |member: &Member| member.node().status().role == Role::Leader;
-        while !scene.members.iter().any(leads) {
-            scene.run();
-            scene.members.iter_mut().for_each(Member::pass_time);
-        }
-        scene.run();
-        let roles: Vec<bool> = scene.members.iter().map(leads).collect();
-        let place = |role| NodeId(roles.iter().position(|leads| *leads == role).expect("one leads, two follow") as u8);
-        (scene.leader, scene.follower) = (place(true), place(false));
-        scene.ask(ClientRequest::new(1, Body::Register));
-        scene.run();
-        let replies = scene.members[usize::from(scene.leader.0)].take_replies();
-        let registered = replies.iter().find_map(|reply| match reply {
-            ClientResponse::Registered { session, .. } => Some(*session),
-            _ => None,
-        });
-        scene.session = registered.expect("a leader opens sessions");
-        scene
-    }
-
-    fn ask(&mut self, request: ClientRequest) {
-        self.members[usize::from(self.leader.0)].feed(Input::Client { connection: CLIENT, request });
-    }
-
-    fn write(&mut self, sequence: u64, key: &[u8]) {
-        let payload = request::encode(&[Operation::put(key, b"1")]).expect("a small request");
-        let (session, sequence, acked) = (self.session, Sequence(sequence), Sequence(0));
-        self.ask(ClientRequest::new(0, Body::Write { session, sequence, acked, timeout: Span::FOREVER, payload }));
-    }
-
-    /// Delivers messages until there are no more.
-    fn run(&mut self) {
-        loop {
-            for node in 0..MEMBERS {
-                let member = &mut self.members[usize::from(node)];
-                member.settle();
-                let sent = member.take_sent().into_iter();
-                self.queue.extend(sent.map(|(to, message)| (NodeId(node), to, message)));
-            }
-            if self.queue.is_empty() {
-                return;
-            }
-            for (from, to, message) in mem::take(&mut self.queue) {
-                self.members[usize::from(to.0)].feed(Input::Peer { from, message: message.clone() });
-                self.heard.push((from, to, message));
-            }
-        }
-    }
+fn write(cluster: &mut Cluster, session: SessionId, sequence: u64, key: &[u8]) {
+    let payload = request::encode(&[Operation::put(key, b"1")]).expect("a small request");
+    let write =
+        Body::Write { session, sequence: Sequence(sequence), acked: Sequence(0), timeout: Span::FOREVER, payload };
+    cluster.step(LEADER, Input::Client { connection: CLIENT, request: ClientRequest::new(0, write) });
 }
 
 /// The messages that the leader and a follower receive while a client writes, during an election, and when a member
 /// returns that has missed a few entries, or more than any log still holds; and the requests of a client.
 pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
-    let writing = recorded(|scene| {
-        scene.write(3, b"C");
-        scene.write(4, b"A");
-        scene.run();
+    let session = scene().session;
+    let writing = recorded(|cluster| {
+        write(cluster, session, 3, b"C");
+        write(cluster, session, 4, b"A");
+        cluster.settle();
     });
-    let electing = recorded(|scene| {
-        let leader = usize::from(scene.leader.0);
-        let away = scene.members[leader].clone();
-        for _ in 0..20 {
-            scene.members.iter_mut().for_each(Member::pass_time);
-            scene.run();
-            // The old leader is cut off in both directions.
-            scene.members[leader] = away.clone();
-        }
+    let electing = recorded(|cluster| {
+        cluster.stop(LEADER);
+        assert!(cluster.elect(FOLLOWER));
     });
-    let returning = recorded(|scene| {
-        let follower = usize::from(scene.follower.0);
-        let away = scene.members[follower].clone();
-        (3..9).for_each(|sequence| scene.write(sequence, b"D"));
-        scene.run();
-        scene.members[follower] = away;
-        for _ in 0..10 {
-            scene.members.iter_mut().for_each(Member::pass_time);
-            scene.run();
-        }
-    });
-    let missing = recorded(|scene| {
-        let follower = usize::from(scene.follower.0);
-        let away = scene.members[follower].clone();
-        for sequence in 3..20 {
-            scene.write(sequence, b"E");
-            scene.run();
-        }
-        scene.members[follower] = away;
-        // Messages sent while it was away would fill the sample.
-        scene.heard.clear();
-        for _ in 0..10 {
-            scene.members.iter_mut().for_each(Member::pass_time);
-            scene.run();
-        }
+    let [returning, missing] = [3..5, 3..20].map(|sequences| {
+        recorded(|cluster| {
+            cluster.cuts.insert((LEADER, FOLLOWER));
+            for sequence in sequences {
+                write(cluster, session, sequence, b"D");
+                cluster.settle();
+            }
+            cluster.cuts.clear();
+            // Messages sent while it was away would fill the sample.
+            cluster.observer.0.clear();
+            cluster.run_for(cluster.options.heartbeat.times(10));
+        })
     });
     let mut samples = vec![("asking", asking())];
     for (names, [leader, follower]) in [
@@ -271,18 +196,15 @@ fn asking() -> Vec<u8> {
 const HEARD_MAX: usize = 24;
 
 /// Records the messages that the leader and the follower receive while `act` runs, each as an input.
-fn recorded(act: impl FnOnce(&mut Scene)) -> [Vec<u8>; 2] {
-    let Scene { members, leader, follower, session, .. } = scene();
-    let (leader, follower) = (*leader, *follower);
-    let members = members.clone();
-    let mut scene = Scene { members, leader, follower, session: *session, queue: Vec::new(), heard: Vec::new() };
-    act(&mut scene);
-    [(0, leader), (1, follower)].map(|(role, listener)| {
-        let others: Vec<NodeId> = (0..MEMBERS).map(NodeId).filter(|node| *node != listener).collect();
+fn recorded(act: impl FnOnce(&mut Cluster)) -> [Vec<u8>; 2] {
+    let mut cluster = scene().cluster.clone();
+    act(&mut cluster);
+    [0, 1].map(|role| {
+        let (id, others) = roles(role);
         let mut input = vec![role];
-        for (from, _, message) in scene.heard.iter().filter(|(_, to, _)| *to == listener).take(HEARD_MAX) {
-            input.push(u8::from(*from == others[1]));
-            input.extend(encode(message));
+        for envelope in cluster.observer.0.iter().filter(|envelope| envelope.to == id).take(HEARD_MAX) {
+            input.push(u8::from(envelope.from == others[1]));
+            input.extend(encode(&envelope.message));
             input.push(0xc0);
         }
         input
@@ -296,7 +218,7 @@ fn encode<M: Framed>(message: &M) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use iosdb_core::wire::HEAD_LEN;
+    use iosdb_core::{message::PeerMessage, wire::HEAD_LEN};
 
     /// The frames of all samples, each with the role and the step before it.
     fn frames() -> Vec<(u8, u8, Vec<u8>)> {

@@ -1,17 +1,17 @@
 //! Fuzzes recovery with damaged data directories.
 
 use crate::{
+    cluster::{self, Cluster, config},
     directory::Directory,
-    member::{Member, config},
 };
 use bytes::Bytes;
 use iosdb_core::{
     NodeConfig, OpenError,
     batch::{Batch, BatchBuilder, Command, Stamp},
-    ids::{ConnectionId, DiskNonce, Index, NodeId, Sequence, SessionId, View},
-    interface::{DiskResult, FileId, Input, Output},
+    ids::{DiskNonce, Index, NodeId, Sequence, SessionId, View},
+    interface::{DiskResult, FileId, Output},
     journal::{self, Journal, JournalError, Record, Recovered},
-    message::{Body, ClientRequest, Role},
+    message::{Body, ClientRequest},
     options::Seal,
     time::{Span, Time},
 };
@@ -39,6 +39,14 @@ fn check(directory: Directory, seal: Seal) {
 
 fn owner(seal: Seal) -> NodeConfig {
     config(0, 1, seal)
+}
+
+/// Starts a node that is alone in its cluster. Its disk is paused, so it does not get far.
+fn start(directory: Directory, seal: Seal) -> Result<Cluster, OpenError> {
+    let mut cluster = cluster::formatted(1, seal);
+    let member = cluster.member(OWNER);
+    (member.disk, member.is_disk_paused) = (directory, true);
+    cluster.start(OWNER).map(|()| cluster)
 }
 
 fn open(directory: &mut Directory, seal: Seal) -> Result<(Journal, Recovered), JournalError> {
@@ -129,25 +137,26 @@ fn settle(journal: &mut Journal, directory: &mut Directory) {
 
 /// Far more operations than opening a full directory takes.
 const OPERATIONS_MAX: usize = 1000;
+const OWNER: NodeId = NodeId(0);
 
 /// Tests a complete node that is alone in its cluster. Whatever numbers a valid checksum covers, the node must open or
 /// give a reason. After opening it must become leader and execute the recovered entries, unless it would first have to
 /// fill a gap of millions.
 fn check_node(directory: Directory, seal: Seal) {
     let short = open(&mut directory.clone(), seal).is_ok_and(|(_, recovered)| is_short(&recovered));
-    let mut member = match Member::open(owner(seal), directory) {
-        Ok(member) => member,
+    let mut cluster = match start(directory, seal) {
+        Ok(cluster) => cluster,
         Err(OpenError::Option(_) | OpenError::NotAMember(_)) => panic!("the configuration is sound"),
         Err(_) => return,
     };
     if !short {
         return;
     }
-    member.settle();
+    cluster.member(OWNER).is_disk_paused = false;
     for _ in 0..30 {
-        member.pass_time();
+        cluster::pass_time(&mut cluster, OWNER);
     }
-    assert_eq!(member.take_sent(), [], "a node that is alone has nobody to talk to");
+    assert_eq!(cluster.observer.0, [], "a node that is alone has nobody to talk to");
 }
 
 /// Whether a leader needs little time to fill the gaps.
@@ -263,12 +272,11 @@ pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
 
 /// The directory of a complete node that is alone in its cluster and has taken snapshots.
 fn snapshotted(fresh: Directory) -> Directory {
-    let mut member = Member::open(owner(Seal::Lazy), fresh).expect("a fresh directory opens");
-    member.settle();
-    while member.node().status().role != Role::Leader {
-        member.pass_time();
-    }
-    let session = SessionId { index: Index(1), position: 0 };
+    let mut cluster = start(fresh, Seal::Lazy).expect("a fresh directory opens");
+    cluster.member(OWNER).is_disk_paused = false;
+    cluster.finish_turn(OWNER);
+    assert!(cluster.elect(OWNER));
+    let session = cluster.register(OWNER);
     let put = |sequence: u64| {
         let (key, value) = (sequence.to_le_bytes(), [b'v'; 40]);
         let payload = request::encode(&[Operation::put(&key, &value)]).expect("a small request");
@@ -277,12 +285,10 @@ fn snapshotted(fresh: Directory) -> Directory {
             Body::Write { session, sequence: Sequence(sequence), acked: Sequence(0), timeout: Span::FOREVER, payload },
         )
     };
-    let requests = [ClientRequest::new(1, Body::Register)].into_iter().chain((1..=20).map(put));
-    for request in requests {
-        member.feed(Input::Client { connection: ConnectionId(1), request });
-        member.settle();
+    for sequence in 1..=20 {
+        cluster.request(OWNER, put(sequence));
     }
-    member.disk().clone()
+    cluster.member(OWNER).disk.clone()
 }
 
 const VIEW: View = View { round: 1, node: NodeId(0) };
@@ -340,7 +346,7 @@ mod tests {
     fn a_node_refuses_directories_that_no_node_can_have_written() {
         let refused = |wanted: &str| {
             let (_, input) = samples().into_iter().find(|(name, _)| *name == wanted).expect("a sample");
-            Member::open(owner(Seal::Lazy), Directory::decode(&input)).expect_err("it does not open")
+            start(Directory::decode(&input), Seal::Lazy).expect_err("it does not open")
         };
         assert!(matches!(refused("apart"), OpenError::Apart(_)));
         assert!(matches!(refused("promised"), OpenError::Promise(_)));

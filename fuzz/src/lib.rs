@@ -24,7 +24,7 @@ pub mod journal;
 pub mod snapshot;
 pub mod scenario;
 pub mod directory;
-pub mod member;
+pub mod cluster;
 pub mod mutation;
 
 /// A fuzz target with valid examples of its input.

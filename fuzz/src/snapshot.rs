@@ -1,6 +1,6 @@
 //! Fuzzes the installation of a snapshot from a peer.
 
-use crate::member::config;
+use crate::cluster::config;
 use bytes::Bytes;
 use iosdb_core::{
     batch::{BatchBuilder, Command, Stamp},

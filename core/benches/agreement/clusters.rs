@@ -2,15 +2,16 @@
 
 use bytes::Bytes;
 use iosdb_core::{
-    Node, NodeConfig,
+    NodeConfig, RamCluster,
     batch::Command,
     configuration::{Configuration, ConfigurationDraft},
     history::{ConfigurationHistory, Stretch},
     ids::{ConnectionId, DiskNonce, Index, NodeId, Sequence, SessionId},
     interface::{Input, Output},
     journal::{self, Journal},
-    message::{Body, ClientRequest, ClientResponse, PeerMessage, RequestKey, Role},
+    message::{Body, ClientRequest, PeerMessage, RequestKey, Role},
     options::{Options, Persistence},
+    ram_cluster::{Step, StepObserver},
     ram_disk::RamDisk,
     replica::{
         Replica,
@@ -21,9 +22,9 @@ use iosdb_core::{
 };
 use iosdb_store::Store;
 use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
-use std::collections::VecDeque;
 
 const NODES: u8 = 3;
+const LEADER: NodeId = NodeId(0);
 const IN_FLIGHT: u64 = 64;
 const CONNECTION: ConnectionId = ConnectionId(1);
 
@@ -186,102 +187,48 @@ fn member_id(member: &Member) -> NodeId {
 
 /// Three complete nodes.
 pub struct NodeCluster {
-    nodes: Vec<Node<Store>>,
-    now: Time,
-    leader: usize,
-    replies: u64,
-    session: Option<SessionId>,
-    out: Vec<Output>,
-    queue: VecDeque<(usize, Input)>,
+    cluster: RamCluster<Store, Replies>,
+    session: SessionId,
+}
+
+/// Counts the replies to the client.
+struct Replies(u64);
+
+impl StepObserver for Replies {
+    fn observe(&mut self, step: &Step<'_>) {
+        for output in step.outputs {
+            match output {
+                Output::Reply { .. } => self.0 += 1,
+                Output::Fence(fault) => panic!("{fault}"),
+                _ => {}
+            }
+        }
+    }
 }
 
 impl NodeCluster {
     /// A cluster with a leader, and `batch` requests in each batch.
     pub fn new(batch: usize) -> Self {
-        let nodes = (0..NODES).map(|node| {
-            let config = config(node, batch);
-            let disk = &mut formatted(node, &config);
-            Node::open(config, Store::default(), u64::from(node), Time::ZERO, disk).expect("a fresh disk opens")
-        });
-        let mut cluster = Self {
-            nodes: nodes.collect(),
-            now: Time::ZERO,
-            leader: 0,
-            replies: 0,
-            session: None,
-            out: Vec::new(),
-            queue: VecDeque::new(),
-        };
-        for node in 0..usize::from(NODES) {
-            cluster.feed(node, Input::Wake);
-            for peer in (0..NODES).filter(|peer| usize::from(*peer) != node) {
-                cluster.feed(node, Input::Link { peer: NodeId(peer), up: true });
-            }
-        }
-        while !cluster.nodes.iter().any(|node| node.status().role == Role::Leader) {
-            cluster.exchange();
-            cluster.pass_time();
-        }
-        cluster.exchange();
-        let leads = |node: &Node<Store>| node.status().role == Role::Leader;
-        cluster.leader = cluster.nodes.iter().position(leads).expect("just seen");
-        cluster.feed(
-            cluster.leader,
-            Input::Client { connection: CONNECTION, request: ClientRequest::new(1, Body::Register) },
-        );
-        cluster.feed(cluster.leader, Input::Wake);
-        cluster.exchange();
-        cluster
-    }
-
-    fn pass_time(&mut self) {
-        self.now = self.nodes.iter().filter_map(|node| node.deadline()).map(|(time, _)| time).min().expect("timers");
-        for node in 0..self.nodes.len() {
-            if self.nodes[node].deadline().is_some_and(|(time, _)| time <= self.now) {
-                self.feed(node, Input::Wake);
-            }
-        }
-    }
-
-    fn feed(&mut self, node: usize, input: Input) {
-        self.nodes[node].step(self.now, input, &mut self.out);
-        for output in self.out.drain(..) {
-            match output {
-                Output::Send { to, message } => {
-                    let from = NodeId(node as u8);
-                    let last = to.iter().last().expect("someone");
-                    let copies = to.without(last).iter();
-                    self.queue
-                        .extend(copies.map(|to| (usize::from(to.0), Input::Peer { from, message: message.clone() })));
-                    self.queue.push_back((usize::from(last.0), Input::Peer { from, message }));
-                }
-                Output::Reply { response, .. } => {
-                    self.replies += 1;
-                    if let ClientResponse::Registered { session, .. } = response {
-                        self.session = Some(session);
-                    }
-                }
-                Output::Fence(fault) => panic!("{fault}"),
-                Output::Close { .. } | Output::Disk { .. } | Output::Note(_) | Output::Stopped => {}
-            }
-        }
-    }
-
-    fn exchange(&mut self) {
-        while let Some((node, input)) = self.queue.pop_front() {
-            self.feed(node, input);
-        }
+        let NodeConfig { configuration, options, .. } = config(0, batch);
+        let mut cluster = RamCluster::formatted(configuration, options, Store::default(), Replies(0));
+        cluster.start_all();
+        assert!(cluster.elect(LEADER));
+        let session = cluster.register(LEADER);
+        // Without a disk, only the leader has work at the end of a turn.
+        cluster.holds_turn = true;
+        Self { cluster, session }
     }
 
     /// Commits this many batches.
     pub fn run(&mut self, commits: u64, batch: usize) {
-        let session = self.session.expect("registered");
+        let Self { cluster, session } = self;
+        let session = *session;
         let value = [7; 64];
-        let target = self.replies + commits * batch as u64;
+        let target = cluster.observer.0 + commits * batch as u64;
         let mut sequence = 0;
         // A session has at most 64 requests in flight.
         let rounds = IN_FLIGHT / batch as u64;
-        while self.replies < target {
+        while cluster.observer.0 < target {
             let acked = Sequence(sequence);
             for _ in 0..rounds {
                 for _ in 0..batch {
@@ -293,11 +240,11 @@ impl NodeCluster {
                         0,
                         Body::Write { session, sequence: Sequence(sequence), acked, timeout: Span::FOREVER, payload },
                     );
-                    self.feed(self.leader, Input::Client { connection: CONNECTION, request });
+                    cluster.feed(LEADER, Input::Client { connection: CONNECTION, request });
                 }
-                self.feed(self.leader, Input::Wake);
+                cluster.feed(LEADER, Input::Wake);
             }
-            self.exchange();
+            cluster.settle();
         }
     }
 }

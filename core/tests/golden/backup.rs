@@ -1,10 +1,10 @@
 //! Copies the state of a node as `ios backup` does, and formats disks with it as `ios restore` does.
 
-use crate::{cluster::Cluster, disk::Disk};
+use crate::cluster::Cluster;
 use iosdb_core::{
     backup::{Restoration, RestoredLeases},
     history::ConfigurationHistory,
-    ids::{NodeId, OpId},
+    ids::NodeId,
     journal::SnapshotSeal,
     message::{Admin, ClientRequest, ClientResponse, DurableSnapshot},
     service::{
@@ -38,9 +38,9 @@ impl Backup {
 pub fn back_up(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
     let above = cluster.node(id)?.applied();
     let mut ask = |request: ClientRequest| {
-        cluster.answer = None;
+        cluster.last_response = None;
         cluster.ask(id, request);
-        cluster.answer.take().ok_or("there is no answer yet")
+        cluster.last_response.take().ok_or("there is no answer yet")
     };
     let snapshot = loop {
         match ask(ClientRequest::new(1, Admin::Snapshot { above }))? {
@@ -74,11 +74,6 @@ pub fn restore(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
         restorer.finish(snapshot.seal.index, snapshot.seal.state_hash).map_err(|_| "the backup is not whole")?;
     let random = u64::from(id.0) + 1000;
     let restoration = Restoration::new(id, &cluster.configuration, state, RestoredLeases::Keep, random);
-    let mut disk = Disk::default();
-    for action in restoration.ok_or("the revision is too high")? {
-        disk.ask(OpId(0), action);
-        disk.complete();
-    }
-    cluster.members.get_mut(&id).ok_or("no such member")?.disk = disk;
+    cluster.replace_disk(id, restoration.ok_or("the revision is too high")?);
     Ok(())
 }

@@ -55,16 +55,13 @@
 //! expect n1 word !word ...                       words that the status line must, or must not, contain
 //! ```
 
-use crate::{
-    backup,
-    cluster::{Cluster, Letter},
-    forge, recover,
-};
+use crate::{backup, cluster::Cluster, forge, recover};
 use iosdb_core::{
-    ids::{DiskNonce, Index, NodeId, OpId, Sequence},
+    ids::{DiskNonce, Index, NodeId, NodeSet, OpId, Sequence},
     interface::{DiskError, DiskResult, Input},
     membership::{Addresses, Disk, Edit, EditError, Setting},
-    message::{Admin, Body, ClientRequest, ReadMode, Role},
+    message::{Admin, Body, ClientRequest, ReadMode},
+    ram_cluster::{Envelope, RamMember},
     service::Access,
     time::Span,
 };
@@ -74,10 +71,10 @@ use iosdb_store::text;
 pub fn perform(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
     let joined: Vec<&[&str]> = words.split(|word| *word == "&").collect();
     if joined.len() > 1 {
-        cluster.hold_turn = true;
+        cluster.holds_turn = true;
         let done = joined.iter().try_for_each(|words| one(cluster, words));
-        cluster.hold_turn = false;
-        cluster.ids().into_iter().for_each(|id| cluster.finish_turn(id));
+        cluster.holds_turn = false;
+        cluster.ids().iter().for_each(|id| cluster.finish_turn(id));
         done?;
     } else {
         one(cluster, words)?;
@@ -108,7 +105,7 @@ fn one(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
             cluster.tell_of_connection(node()?, |connection| Input::Gone { connection });
             Ok(())
         }
-        "deliver" | "drop" | "duplicate" | "hold" => letters(cluster, name, &words[1..]),
+        "deliver" | "drop" | "duplicate" | "hold" => envelopes(cluster, name, &words[1..]),
         "inquire" => inquire(cluster, node()?),
         "transferring" => transferring(cluster, word(1)?),
         "release" => {
@@ -116,19 +113,22 @@ fn one(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
             cluster.network.extend(held);
             Ok(())
         }
-        "settle" => unseen(cluster, Cluster::settle),
+        "settle" => unseen(cluster, |cluster| cluster.settle()),
         "run" => {
-            let until = cluster.now + span(word(1)?)?;
-            let everyone = cluster.ids();
-            unseen(cluster, |cluster| cluster.pass(until, &everyone, true))
+            let span = span(word(1)?)?;
+            unseen(cluster, |cluster| cluster.run_for(span))
         }
         "time" => {
             let until = cluster.now + span(word(1)?)?;
-            let some = words[2..].iter().map(|word| parse_node(word)).collect::<Result<Vec<_>, _>>()?;
+            let some = words[2..].iter().map(|word| parse_node(word)).collect::<Result<NodeSet, _>>()?;
             let who = if some.is_empty() { cluster.ids() } else { some };
-            cluster.pass(until, &who, false)
+            cluster.fire_timers(until, who);
+            Ok(())
         }
-        "wake" => wake(cluster, node()?),
+        "wake" => {
+            let id = node()?;
+            if cluster.wake(id) { Ok(()) } else { Err(format!("{id} is down, or waits for nothing")) }
+        }
         "cut" => cut(cluster, word(1)?),
         "heal" => {
             cluster.cuts.clear();
@@ -139,7 +139,7 @@ fn one(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
             let (from, to) = way(word(1)?)?;
             let message = forge::message(&words[2..])?;
             let (from, to) = (from.ok_or("from whom?")?, to.ok_or("to whom?")?);
-            cluster.deliver(Letter { from, to, message });
+            cluster.deliver(Envelope { from, to, message });
             Ok(())
         }
         "status" => {
@@ -159,7 +159,7 @@ fn machine(cluster: &mut Cluster, name: &str, words: &[&str]) -> Result<(), Stri
     match name {
         "disk" => {
             let (id, manual) = (id()?, word(2)? == "manual");
-            cluster.members.get_mut(&id).ok_or("no such member")?.disk.manual = manual;
+            cluster.member(id)?.is_disk_paused = manual;
             cluster.finish_turn(id);
             Ok(())
         }
@@ -187,9 +187,10 @@ fn machine(cluster: &mut Cluster, name: &str, words: &[&str]) -> Result<(), Stri
             let id = id()?;
             cluster.node(id)?;
             cluster.stop(id);
-            let disk = &mut cluster.members.get_mut(&id).ok_or("no such member")?.disk;
+            let RamMember { disk, pending, .. } = cluster.member(id)?;
+            disk.process_died(pending.drain(..).map(|(_, action)| action));
             match &words[2..] {
-                [] => disk.process_died(),
+                [] => {}
                 ["power"] => disk.power_lost(false),
                 ["power", "torn"] => disk.power_lost(true),
                 other => return Err(format!("unknown kind of crash: {other:?}")),
@@ -202,7 +203,7 @@ fn machine(cluster: &mut Cluster, name: &str, words: &[&str]) -> Result<(), Stri
             Ok(())
         }
         "rot" => {
-            let disk = &mut cluster.members.get_mut(&id()?).ok_or("no such member")?.disk;
+            let disk = &mut cluster.member(id()?)?.disk;
             match word(2)? {
                 "identity" => disk.rot_identity(number(word(3)?)?),
                 "snapshot" => disk.rot_snapshot(),
@@ -210,7 +211,7 @@ fn machine(cluster: &mut Cluster, name: &str, words: &[&str]) -> Result<(), Stri
             }
         }
         "copy" => {
-            cluster.members.get_mut(&id()?).ok_or("no such member")?.disk.copy();
+            cluster.member(id()?)?.disk.copy();
             Ok(())
         }
         "backup" => backup::back_up(cluster, id()?),
@@ -232,12 +233,12 @@ fn replace(cluster: &mut Cluster, name: &str, id: NodeId) -> Result<(), String> 
         return Err(format!("{id} is up"));
     }
     if name != "put-back" {
-        let others = cluster.ids().into_iter().filter_map(|id| cluster.node(id).ok());
+        let others = cluster.ids().iter().filter_map(|id| cluster.node(id).ok());
         let founded = others.filter_map(|node| node.roster().founded).next().filter(|_| name == "replace");
         cluster.format(id, u128::from(id.0) + 101, founded);
         return Ok(());
     }
-    let copied = cluster.members.get_mut(&id).ok_or("no such member")?.disk.put_back();
+    let copied = cluster.member(id)?.disk.put_back();
     if copied { Ok(()) } else { Err(format!("{id} was never copied")) }
 }
 
@@ -269,7 +270,7 @@ fn session(cluster: &mut Cluster, name: &str, id: NodeId) -> Result<(), String> 
     cluster.node(id)?;
     cluster.tag += 1;
     let tag = cluster.tag;
-    let session = cluster.session.ok_or("there is no session");
+    let session = cluster.observer.session.ok_or("there is no session");
     let request = match name {
         "register" => ClientRequest::new(tag, Body::Register),
         "keep-alive" => ClientRequest::new(tag, Body::KeepAlive { session: session? }),
@@ -342,16 +343,19 @@ fn request(cluster: &mut Cluster, id: NodeId, verb: &str, arguments: &[&str], ac
     let expand = |word: &str| size(word).map_or(word.to_string(), |size| "v".repeat(size << 10));
     let expanded = line.split(' ').map(expand).collect::<Vec<_>>().join(" ");
     let (access, payload) = text::parse_line(&expanded).map_err(|_| format!("`{verb}` needs more words"))?;
-    cluster.ledger.said(&payload, line);
+    cluster.observer.ledger.said(&payload, line);
     if access == Access::Read {
         cluster.tag += 1;
         let tag = cluster.tag;
         cluster.ask(id, ClientRequest::new(tag, Body::Read { mode: ReadMode::Leader, payload }));
         return Ok(());
     }
-    let session = cluster.session.ok_or("there is no session; `register` opens one")?;
-    cluster.sequence.0 += 1;
-    let request = ClientRequest::new(0, Body::Write { session, sequence: cluster.sequence, acked, timeout, payload });
+    let session = cluster.observer.session.ok_or("there is no session; `register` opens one")?;
+    cluster.observer.sequence += 1;
+    let request = ClientRequest::new(
+        0,
+        Body::Write { session, sequence: Sequence(cluster.observer.sequence), acked, timeout, payload },
+    );
     cluster.last_write = Some(request.clone());
     cluster.ask(id, request);
     Ok(())
@@ -414,7 +418,7 @@ fn transferring(cluster: &mut Cluster, link: &str) -> Result<(), String> {
 /// Sends many writes. Each acknowledges the earlier ones, so that the session's window has room.
 fn burst(cluster: &mut Cluster, id: NodeId, count: u64) -> Result<(), String> {
     for each in 0..count {
-        let acked = cluster.sequence;
+        let acked = Sequence(cluster.observer.sequence);
         request(cluster, id, "put", &["k", &each.to_string()], acked)?;
     }
     Ok(())
@@ -423,24 +427,24 @@ fn burst(cluster: &mut Cluster, id: NodeId, count: u64) -> Result<(), String> {
 // ---- Network and time.
 
 /// Runs an action whose messages are delivered at once and hidden.
-fn unseen(cluster: &mut Cluster, act: impl FnOnce(&mut Cluster) -> Result<(), String>) -> Result<(), String> {
-    cluster.hide_sends = true;
-    let done = act(cluster);
-    cluster.hide_sends = false;
-    done
+fn unseen(cluster: &mut Cluster, act: impl FnOnce(&mut Cluster)) -> Result<(), String> {
+    cluster.observer.hide_sends = true;
+    act(cluster);
+    cluster.observer.hide_sends = false;
+    Ok(())
 }
 
-fn letters(cluster: &mut Cluster, name: &str, words: &[&str]) -> Result<(), String> {
+fn envelopes(cluster: &mut Cluster, name: &str, words: &[&str]) -> Result<(), String> {
     let (from, to) = way(words.first().ok_or("on which link?")?)?;
     let all = words.last() == Some(&"all");
     let wanted = &words[1..words.len() - usize::from(all)];
     let mut matching = Vec::new();
-    for (place, letter) in cluster.network.iter().enumerate() {
-        let ends = from.is_none_or(|from| from == letter.from) && to.is_none_or(|to| to == letter.to);
-        let text = cluster.ledger.rename(&letter.message.to_string());
-        let said: Vec<&str> = text.split_whitespace().collect();
-        let kind = wanted.first().is_none_or(|kind| said.first() == Some(kind));
-        if ends && kind && wanted.iter().all(|word| said.contains(word)) {
+    for (place, envelope) in cluster.network.iter().enumerate() {
+        let ends = from.is_none_or(|from| from == envelope.from) && to.is_none_or(|to| to == envelope.to);
+        let text = cluster.observer.ledger.rename(&envelope.message.to_string());
+        let shown: Vec<&str> = text.split_whitespace().collect();
+        let kind = wanted.first().is_none_or(|kind| shown.first() == Some(kind));
+        if ends && kind && wanted.iter().all(|word| shown.contains(word)) {
             matching.push(place);
         }
     }
@@ -452,13 +456,13 @@ fn letters(cluster: &mut Cluster, name: &str, words: &[&str]) -> Result<(), Stri
     for place in matching.into_iter().rev() {
         found.insert(0, cluster.network.remove(place).expect("just seen"));
     }
-    for letter in found {
+    for envelope in found {
         match name {
-            "deliver" => cluster.deliver(letter),
-            "hold" => cluster.held.push(letter),
+            "deliver" => cluster.deliver(envelope),
+            "hold" => cluster.held.push(envelope),
             "duplicate" => {
-                let copy = Letter { message: letter.message.clone(), ..letter };
-                cluster.network.push_front(letter);
+                let copy = Envelope { message: envelope.message.clone(), ..envelope };
+                cluster.network.push_front(envelope);
                 cluster.network.push_back(copy);
             }
             _ => {}
@@ -467,29 +471,16 @@ fn letters(cluster: &mut Cluster, name: &str, words: &[&str]) -> Result<(), Stri
     Ok(())
 }
 
-fn wake(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
-    let (time, _) = cluster.node(id)?.deadline().ok_or(format!("{id} waits for nothing"))?;
-    cluster.now = cluster.now.max(time);
-    cluster.step(id, Input::Wake);
-    Ok(())
-}
-
 /// Delivers all messages in transit. Then enough time passes for every node to miss its leader, and only node `id`
 /// acts.
 fn elect(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
-    unseen(cluster, |cluster| {
-        cluster.settle()?;
-        cluster.now = cluster.now + cluster.options.election_timeout.times(2);
-        for _ in 0..100 {
-            cluster.settle()?;
-            if cluster.node(id)?.status().role == Role::Leader {
-                cluster.take_lines();
-                return Ok(());
-            }
-            wake(cluster, id)?;
-        }
-        Err(format!("{id} does not come to lead"))
-    })
+    let mut leads = false;
+    unseen(cluster, |cluster| leads = cluster.elect(id))?;
+    if !leads {
+        return Err(format!("{id} does not come to lead"));
+    }
+    cluster.take_lines();
+    Ok(())
 }
 
 fn cut(cluster: &mut Cluster, what: &str) -> Result<(), String> {
@@ -499,7 +490,7 @@ fn cut(cluster: &mut Cluster, what: &str) -> Result<(), String> {
         return Ok(());
     }
     let id = parse_node(what)?;
-    for peer in cluster.ids() {
+    for peer in cluster.ids().iter() {
         cluster.cuts.extend([(id, peer), (peer, id)]);
     }
     Ok(())
@@ -544,11 +535,11 @@ fn status(cluster: &Cluster, id: NodeId) -> Result<String, String> {
 
 fn expect(cluster: &Cluster, id: NodeId, words: &[&str]) -> Result<(), String> {
     let line = status(cluster, id).unwrap_or_else(|is_down| is_down);
-    let said: Vec<&str> = line.split_whitespace().collect();
+    let shown: Vec<&str> = line.split_whitespace().collect();
     for word in words {
         let met = match word.strip_prefix('!') {
-            Some(unwanted) => !said.contains(&unwanted),
-            None => said.contains(word),
+            Some(unwanted) => !shown.contains(&unwanted),
+            None => shown.contains(word),
         };
         if !met {
             return Err(format!("expected `{word}` of: {line}"));

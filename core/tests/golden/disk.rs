@@ -1,54 +1,55 @@
-//! A disk whose operations complete when the script says so, and whose content can be damaged.
+//! A disk behind a page cache, whose content can be damaged.
 
 use iosdb_core::{
-    ids::{Index, OpId},
-    interface::{DiskAction, DiskResult, FileId, ReadDisk},
+    ids::Index,
+    interface::{DiskAction, DiskError, DiskResult, FileId, ReadDisk},
     journal::{Extent, Fact, extents},
-    ram_disk::RamDisk,
+    ram_disk::{InstantDisk, RamDisk},
 };
-use std::collections::VecDeque;
 
-/// A disk behind a page cache.
 #[derive(Default)]
 pub struct Disk {
     durable: RamDisk,
     /// Written by a process that died before its sync: readable, and lost if the power fails.
     cached: Vec<DiskAction>,
-    pending: VecDeque<(OpId, DiskAction)>,
     /// The facts in durable writes, with their positions.
     extents: Vec<(FileId, Extent)>,
     /// A copy of the directory, made by the script.
     copy: Option<RamDisk>,
-    /// Whether operations complete only by command.
-    pub manual: bool,
 }
 
 /// Bytes of a record before its payload.
 const RECORD_HEADER: u64 = 96;
 const IDENTITY_SLOT: u64 = 4096;
 
-impl Disk {
-    pub fn ask(&mut self, op: OpId, action: DiskAction) {
-        self.pending.push_back((op, action));
-    }
-
-    /// Completes the oldest operation. Its sync also covers earlier unsynced writes to the same file.
-    pub fn complete(&mut self) -> Option<(OpId, DiskResult)> {
-        let (op, action) = self.pending.pop_front()?;
+impl InstantDisk for Disk {
+    /// The sync of an operation also covers earlier unsynced writes to the same file.
+    fn perform(&mut self, action: &DiskAction) -> DiskResult {
         let (synced, rest): (Vec<_>, Vec<_>) = self.cached.drain(..).partition(|cached| cached.file() == action.file());
         self.cached = rest;
         for action in synced {
-            self.perform(&action);
+            self.make_durable(&action);
         }
-        Some((op, self.perform(&action)))
+        self.make_durable(action)
+    }
+}
+
+impl ReadDisk for Disk {
+    fn files(&mut self) -> Result<Vec<(FileId, u64)>, DiskError> {
+        self.readable().files()
     }
 
-    /// Removes the oldest operation, because it failed.
-    pub fn fail(&mut self) -> Option<OpId> {
-        self.pending.pop_front().map(|(op, _)| op)
+    fn read(&mut self, file: FileId, offset: u64, length: usize) -> Result<Vec<u8>, DiskError> {
+        if self.cached.is_empty() {
+            self.durable.read(file, offset, length)
+        } else {
+            self.readable().read(file, offset, length)
+        }
     }
+}
 
-    fn perform(&mut self, action: &DiskAction) -> DiskResult {
+impl Disk {
+    fn make_durable(&mut self, action: &DiskAction) -> DiskResult {
         if let DiskAction::Write { file, writes } = action {
             self.extents.extend(extents(*file, writes).into_iter().map(|extent| (*file, extent)));
         }
@@ -56,13 +57,12 @@ impl Disk {
     }
 
     /// The process dies. Its unsynced writes stay readable.
-    pub fn process_died(&mut self) {
-        self.cached.extend(self.pending.drain(..).map(|(_, action)| action));
+    pub fn process_died(&mut self, unsynced: impl IntoIterator<Item = DiskAction>) {
+        self.cached.extend(unsynced);
     }
 
-    /// The power fails. Unsynced writes are lost, or half of each piece if `torn`.
+    /// The power fails after the process has died. Unsynced writes are lost, or half of each piece if `torn`.
     pub fn power_lost(&mut self, torn: bool) {
-        self.process_died();
         let lost = std::mem::take(&mut self.cached);
         for action in lost.into_iter().filter(|_| torn) {
             if let DiskAction::Write { file, writes } = action {

@@ -2,8 +2,9 @@
 
 use crate::{backup::Backup, cluster::Cluster, commands::parse_node};
 use iosdb_core::{
-    ids::{Index, NodeId, NodeSet, OpId},
+    ids::{Index, NodeId, NodeSet},
     journal,
+    ram_disk::InstantDisk,
     recover::{Recovery, Remains},
 };
 use iosdb_store::Store;
@@ -12,12 +13,11 @@ pub fn seal(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
     if cluster.is_up(id) {
         return Err(format!("{id} is up"));
     }
-    let disk = &mut cluster.members.get_mut(&id).ok_or("no such member")?.disk;
+    let disk = &mut cluster.member(id)?.disk;
     let sealed = journal::seal(&mut disk.readable(), None);
     let line = match sealed {
         Ok(Some(action)) => {
-            disk.ask(OpId(0), action);
-            disk.complete();
+            disk.perform(&action);
             format!("{id} is sealed")
         }
         Ok(None) => format!("{id} was sealed before"),
@@ -38,7 +38,7 @@ pub fn recover(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
         }
         let id = parse_node(word)?;
         let service = Store::default();
-        let disk = &mut cluster.members.get_mut(&id).ok_or("no such member")?.disk.readable();
+        let disk = &mut cluster.member(id)?.disk.readable();
         let remains = Remains::read(&cluster.configuration, &cluster.options, service, disk);
         if let Err(why) = recovery.add(remains.map_err(|error| error.to_string())?) {
             cluster.show(format!("{id} does not count: {why}"));
@@ -63,7 +63,7 @@ pub fn recover(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
 
 fn execute(cluster: &mut Cluster, recovery: &mut Recovery<Store>) {
     while let Some((index, digest)) = recovery.execute_next() {
-        let text = cluster.ledger.rename(&format!("{index} {digest}"));
+        let text = cluster.observer.ledger.rename(&format!("{index} {digest}"));
         cluster.show(text);
     }
     let last = recovery.state().map_or(Index::ZERO, |state| state.applied());

@@ -7,16 +7,17 @@
 mod recording;
 
 use iosdb_core::{
-    Node, NodeConfig, OpenError,
+    OpenError, RamCluster,
     batch::Batch,
     configuration::{Change, Configuration, ConfigurationDraft},
-    ids::{ConnectionId, NodeId},
-    interface::{DiskAction, FileId, Input, Output},
+    ids::NodeId,
+    interface::{DiskAction, FileId, Output},
     level,
-    message::{Admin, ClientRequest, Role},
+    message::{Admin, ClientRequest},
     options::Options,
+    ram_cluster::{Step, StepObserver},
     ram_disk::RamDisk,
-    time::Time,
+    time::Span,
 };
 use iosdb_store::Store;
 
@@ -53,34 +54,40 @@ fn genesis() -> Configuration {
     Configuration::new(ConfigurationDraft { window: 4, ..Default::default() }).unwrap()
 }
 
-/// Opens the directory with a program that supports levels up to `level`.
-fn open(disk: &mut RamDisk, level: u32) -> Result<Node<Store>, OpenError> {
-    let config =
-        NodeConfig { node: NodeId(0), configuration: genesis(), options: Options { level, ..Options::default() } };
-    Node::open(config, Store::default(), 1, Time::ZERO, disk)
-}
+const N0: NodeId = NodeId(0);
 
-/// Runs the only member of a cluster until `is_done`. Returns what it has written.
-fn run(node: &mut Node<Store>, disk: &mut RamDisk, is_done: impl Fn(&Node<Store>) -> bool) -> Vec<DiskAction> {
-    let (mut now, mut inputs, mut out, mut written) = (Time::ZERO, Vec::new(), Vec::new(), Vec::new());
-    while !is_done(node) || !inputs.is_empty() {
-        // While it waits for its disk only, it has no deadline.
-        now = node.deadline().map_or(now, |(at, _)| now.max(at));
-        for input in std::mem::take(&mut inputs).into_iter().chain([Input::Wake]) {
-            node.step(now, input, &mut out);
-        }
-        for output in out.drain(..) {
-            if let Output::Disk { op, action } = output {
-                inputs.push(Input::Disk { op, result: disk.perform(&action) });
-                written.push(action);
+type Cluster = RamCluster<Store, DiskLog>;
+
+/// The disk operations of the only member.
+#[derive(Default)]
+struct DiskLog(Vec<DiskAction>);
+
+impl StepObserver for DiskLog {
+    fn observe(&mut self, step: &Step<'_>) {
+        for output in step.outputs {
+            if let Output::Disk { action, .. } = output {
+                self.0.push(action.clone());
             }
         }
     }
-    written
 }
 
-fn leads(node: &Node<Store>) -> bool {
-    node.status().role == Role::Leader
+/// A cluster of one member that is down, with the directory in `text`, or else with a new one.
+fn cluster(text: Option<&str>) -> Cluster {
+    let mut cluster = Cluster::formatted(genesis(), Options::default(), Store::default(), DiskLog::default());
+    if let Some(text) = text {
+        cluster.member(N0).disk = read(text);
+    }
+    cluster
+}
+
+/// Restarts the member with a program that supports levels up to `level`, and lets it lead.
+fn restart(cluster: &mut Cluster, level: u32) -> Result<(), OpenError> {
+    cluster.stop(N0);
+    cluster.options.level = level;
+    cluster.start(N0)?;
+    assert!(cluster.elect(N0));
+    Ok(())
 }
 
 /// The level in the identity that this action writes: the last byte of the content of a slot.
@@ -99,9 +106,9 @@ fn every_program_opens_the_data_directories_of_all_levels() {
             expect_test::expect_file![path].assert_eq(&recording::directory(level));
             continue;
         }
-        let mut disk = read(text);
-        let mut node = open(&mut disk, level::NEWEST).unwrap();
-        run(&mut node, &mut disk, leads);
+        let mut cluster = cluster(Some(text));
+        restart(&mut cluster, level::NEWEST).unwrap();
+        let node = cluster.node(N0).unwrap();
         let value = |key: &[u8]| node.service().get(key).map(|(value, _)| value.to_vec());
         let expected = [Some(b"4".to_vec()), Some(b"2".to_vec()), Some(b"3".to_vec()), None];
         assert_eq!([b"a", b"b", b"c", b"d"].map(|key| value(key)), expected, "level {level}");
@@ -113,18 +120,18 @@ fn every_program_opens_the_data_directories_of_all_levels() {
 fn an_older_program_opens_a_directory_until_the_level_is_raised() {
     for (old, text) in DIRECTORIES.into_iter().filter(|(level, _)| *level < level::NEWEST) {
         let new = old + 1;
-        let mut disk = read(text);
+        let mut cluster = cluster(Some(text));
         for level in [old, new, old, new] {
-            let mut node = open(&mut disk, level).unwrap();
-            let written = run(&mut node, &mut disk, leads);
-            assert!(written.iter().filter_map(level_of).all(|level| level == old), "level {old}");
+            restart(&mut cluster, level).unwrap();
+            assert!(cluster.observer.0.iter().filter_map(level_of).all(|level| level == old), "level {old}");
         }
-        let mut node = open(&mut disk, new).unwrap();
-        run(&mut node, &mut disk, leads);
-        let change = Change { level: new, ..node.roster().as_change() };
+        cluster.observer.0.clear();
+        let change = Change { level: new, ..cluster.node(N0).unwrap().roster().as_change() };
         let request = ClientRequest::new(1, Admin::ChangeMembers { change: Box::new(change.clone()), force: false });
-        node.step(Time::ZERO, Input::Client { connection: ConnectionId(1), request }, &mut Vec::new());
-        let written = run(&mut node, &mut disk, |node| node.epoch() == change.epoch && leads(node));
+        cluster.request(N0, request);
+        cluster.run_for(Span::secs(1));
+        assert_eq!(cluster.node(N0).unwrap().epoch(), change.epoch);
+        let written = std::mem::take(&mut cluster.observer.0);
 
         // Both halves of the marked identity are durable before the change is written.
         let entry = Batch::change(&change);
@@ -136,6 +143,6 @@ fn an_older_program_opens_a_directory_until_the_level_is_raised() {
         };
         let at = written.iter().position(is_change).expect("the change is written");
         assert_eq!(written[..at].iter().filter(|action| level_of(action) == Some(new)).count(), 2);
-        assert_eq!(open(&mut disk, old).err(), Some(OpenError::Level(new)));
+        assert_eq!(restart(&mut cluster, old).err(), Some(OpenError::Level(new)));
     }
 }

@@ -2,47 +2,43 @@
 
 use super::*;
 use iosdb_core::{
-    ids::{DiskNonce, Index, Sequence, SessionId},
+    ids::{Index, Sequence},
     interface::ReadDisk,
-    journal,
     membership::Addresses,
     message::Body,
-    time::Span,
 };
 use iosdb_store::{Operation, request};
 
 /// A directory with a snapshot, changes before and after it, and the keys that the tests expect, as text.
 pub fn directory(level: u32) -> String {
-    let mut disk = RamDisk::default();
-    for action in journal::format(NodeId(0), DiskNonce(7), &genesis()) {
-        disk.perform(&action);
-    }
-    let mut node = open(&mut disk, level).unwrap();
-    run(&mut node, &mut disk, leads);
-    let session = SessionId { index: node.applied().next(), position: 0 };
+    let mut cluster = cluster(None);
+    restart(&mut cluster, level).unwrap();
+    let session = cluster.register(N0);
     let put = |sequence, key: &str, value: &str| {
         let payload = request::encode(&[Operation::put(key.as_bytes(), value.as_bytes())]).unwrap();
         let (sequence, acked) = (Sequence(sequence), Sequence(0));
         ClientRequest::new(0, Body::Write { session, sequence, acked, timeout: Span::FOREVER, payload })
     };
-    let change = |node: &Node<Store>, window| {
-        let mut change = Change { level, ..node.roster().as_change() };
+    let change = |cluster: &Cluster, window| {
+        let mut change = Change { level, ..cluster.node(N0).unwrap().roster().as_change() };
         change.draft.window = window;
         change.addresses = vec![Addresses { client: Some(format!("n0:{window}")), ..Addresses::default() }];
         ClientRequest::new(1, Admin::ChangeMembers { change: Box::new(change), force: false })
     };
-    let mut ask = |node: &mut Node<Store>, request| {
-        node.step(Time::ZERO, Input::Client { connection: ConnectionId(1), request }, &mut Vec::new());
-        let rounds = std::cell::Cell::new(0);
-        run(node, &mut disk, |_| rounds.replace(rounds.get() + 1) > 40);
+    let ask = |cluster: &mut Cluster, request| {
+        cluster.request(N0, request);
+        cluster.run_for(Span::secs(1));
     };
-    let first = [ClientRequest::new(1, Body::Register), put(1, "a", "1"), put(2, "b", "2"), change(&node, 5)];
-    for request in first.into_iter().chain([ClientRequest::new(1, Admin::Snapshot { above: Index(4) })]) {
-        ask(&mut node, request);
-    }
-    for request in [put(3, "c", "3"), change(&node, 7), put(4, "a", "4")] {
-        ask(&mut node, request);
-    }
+    ask(&mut cluster, put(1, "a", "1"));
+    ask(&mut cluster, put(2, "b", "2"));
+    let request = change(&cluster, 5);
+    ask(&mut cluster, request);
+    ask(&mut cluster, ClientRequest::new(1, Admin::Snapshot { above: Index(4) }));
+    ask(&mut cluster, put(3, "c", "3"));
+    let request = change(&cluster, 7);
+    ask(&mut cluster, request);
+    ask(&mut cluster, put(4, "a", "4"));
+    let disk = cluster.member(N0).disk.clone();
     format!("# The data directory of a single member, written by the first program with level {level}.\n") + &text(disk)
 }
 

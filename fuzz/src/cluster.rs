@@ -1,0 +1,73 @@
+//! Real nodes, each on a [`Directory`].
+
+use crate::directory::Directory;
+use iosdb_core::{
+    NodeConfig, RamCluster,
+    configuration::{Configuration, ConfigurationDraft},
+    ids::{NodeId, NodeSet},
+    interface::{DiskAction, DiskResult, Output},
+    options::{JournalOptions, Options, Seal},
+    ram_cluster::{Envelope, Step, StepObserver},
+    ram_disk::InstantDisk,
+    wire::{Encoder, Framed, decode_frame},
+};
+use iosdb_store::Store;
+use std::fmt::Debug;
+
+pub type Cluster = RamCluster<Store, Sent, Directory>;
+
+/// The configuration of a member. Segments are small, so that a few dozen records fill one, and snapshots are frequent.
+pub fn config(node: u8, members: u8, seal: Seal) -> NodeConfig {
+    let draft = ConfigurationDraft { members: (0..members).map(NodeId).collect(), window: 4, ..Default::default() };
+    let configuration = Configuration::new(draft).expect("a legal configuration");
+    let journal = JournalOptions { segment_bytes: 24 << 10, segment_records: 16, seal, ..JournalOptions::default() };
+    let options =
+        Options { max_batch_bytes: 4 << 10, snapshot_interval: 4, snapshot_block: 256, journal, ..Options::default() };
+    NodeConfig { node: NodeId(node), configuration, options }
+}
+
+/// A cluster whose nodes are down.
+pub fn formatted(members: u8, seal: Seal) -> Cluster {
+    let NodeConfig { configuration, options, .. } = config(0, members, seal);
+    Cluster::formatted(configuration, options, Store::default(), Sent::default())
+}
+
+/// Advances the time to the next deadline of a node, which then does all that is due. Its messages stay in transit.
+pub fn pass_time(cluster: &mut Cluster, id: NodeId) {
+    if let Some((time, _)) = cluster.node(id).and_then(|node| node.deadline()) {
+        cluster.finish_turn(id);
+        cluster.fire_timers(time.max(cluster.now), NodeSet::only(id));
+    }
+}
+
+/// The messages that nodes have sent. Each, and each reply, must fit a frame and survive encoding and decoding.
+#[derive(Clone, Debug, Default)]
+pub struct Sent(pub Vec<Envelope>);
+
+impl StepObserver for Sent {
+    fn observe(&mut self, step: &Step<'_>) {
+        for output in step.outputs {
+            match output {
+                Output::Send { to, message } => {
+                    check_frame(message);
+                    self.0.extend(to.iter().map(|to| Envelope { from: step.node, to, message: message.clone() }));
+                }
+                Output::Reply { response, .. } => check_frame(response),
+                _ => {}
+            }
+        }
+    }
+}
+
+impl InstantDisk for Directory {
+    fn perform(&mut self, action: &DiskAction) -> DiskResult {
+        let result = Directory::perform(self, action);
+        assert!(!matches!(result, DiskResult::Failed(_)), "{action:?} names no file");
+        result
+    }
+}
+
+fn check_frame<M: Framed + PartialEq + Debug>(message: &M) {
+    let frame = Encoder::default().encode(message).expect("every message of a node fits into a frame").concat();
+    assert_eq!(decode_frame::<M>(&frame.into()).as_ref(), Ok(message));
+}
