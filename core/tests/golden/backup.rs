@@ -1,6 +1,6 @@
 //! Copies the state of a node as `ios backup` does, and formats disks with it as `ios restore` does.
 
-use crate::cluster::Cluster;
+use super::cluster::Cluster;
 use iosdb_core::{
     backup::{Restoration, RestoredLeases},
     history::ConfigurationHistory,

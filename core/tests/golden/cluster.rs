@@ -1,6 +1,6 @@
 //! The cluster of a script, and the transcript of what its nodes do.
 
-use crate::{backup::Backup, disk::Disk, ledger::Ledger};
+use super::{backup::Backup, disk::Disk, ledger::Ledger};
 use bytes::Bytes;
 use iosdb_core::{
     Node, RamCluster,

@@ -55,7 +55,7 @@
 //! expect n1 word !word ...                       words that the status line must, or must not, contain
 //! ```
 
-use crate::{backup, cluster::Cluster, forge, recover};
+use super::{backup, cluster::Cluster, forge, recover};
 use iosdb_core::{
     ids::{DiskNonce, Index, NodeId, NodeSet, OpId, Sequence},
     interface::{DiskError, DiskResult, Input},

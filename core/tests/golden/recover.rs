@@ -1,6 +1,6 @@
 //! Seals disks and rebuilds a state from them, as `ios recover` does.
 
-use crate::{backup::Backup, cluster::Cluster, commands::parse_node};
+use super::{backup::Backup, cluster::Cluster, commands::parse_node};
 use iosdb_core::{
     ids::{Index, NodeId, NodeSet},
     journal,

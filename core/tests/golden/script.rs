@@ -1,6 +1,6 @@
 //! Parses and runs a script.
 
-use crate::{cluster::Cluster, commands};
+use super::{cluster::Cluster, commands};
 
 /// Runs a script, and returns it with the actual output below each command.
 pub fn run(text: &str) -> Result<String, String> {

@@ -3,7 +3,7 @@
 //! A script (`*.txt` in this directory) starts with a sentence that states what must happen, followed by commands.
 //! Below each command, indented, are *its effects* on the nodes: trace events, messages, replies and disk operations in
 //! their text form. The test compares these lines with the actual ones. `UPDATE_EXPECT=1 cargo test -p iosdb-core --test
-//! golden` rewrites them; read every changed line before you commit it.
+//! nodes` rewrites them; read every changed line before you commit it.
 //!
 //! The commands are listed in [`commands`]; the scripts themselves are the best introduction. Two checks cannot be
 //! rewritten away: `expect` states a fact, and [`ledger`] verifies in every script that no index gets two batches where

@@ -1,0 +1,5 @@
+//! Tests of whole nodes in memory. They are one program, so that the generic node is compiled and linked once.
+
+mod forwarding;
+mod golden;
+mod levels;
