@@ -3,9 +3,9 @@
 //! Every member is a separate process, so users can kill one and watch the others. All stop when `ios dev` ends.
 
 use crate::{
+    children::program::own_path,
     config::{ClusterFile, Listen},
     exit::{Exit, Failure},
-    member_process::{self, StartOptions, how_it_ended},
     options::Global,
     output::{line, notice},
     serve_command::ServeCommand,
@@ -13,25 +13,20 @@ use crate::{
     signals, temp_dir,
 };
 use clap::Args;
-use iosdb_client::ask_status;
-use iosdb_core::{ids::NodeId, time::Span};
+use iosdb_core::ids::NodeId;
+use iosdb_harness::{LocalCluster, Member, describe_exit};
 use iosdb_server::directory::{Directory, DirectoryError, Owner};
+use rustix::process::Pid;
 use std::{
     fs,
     net::{Ipv4Addr, SocketAddr, TcpListener},
     path::{Path, PathBuf},
-    process::Child,
-    sync::{
-        atomic::{AtomicBool, Ordering},
-        mpsc::{RecvTimeoutError, channel},
-    },
+    sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
 
 /// Interval between checks for members that have ended.
 const CHECK_EVERY: Duration = Duration::from_millis(200);
-/// Longest wait for a member to name the leader.
-const STATUS_TIMEOUT: Span = Span::millis(200);
 /// From the client port of a member to its port for other members, as in the default configuration.
 const PEER_PORT_OFFSET: u16 = crate::config::PEER_PORT - crate::config::CLIENT_PORT;
 /// From the client port of a member to its HTTP port.
@@ -144,6 +139,7 @@ pub fn run(global: &Global, dev: &Dev) -> Result<Exit, Failure> {
     let mut cluster = Cluster::of(global, dev)?;
     cluster.check_ports(dev.data.is_some())?;
     cluster.choose_etcd_ports();
+    let program = own_path()?;
     // Before there is anything to clean up.
     let stop = signals::stop_flag()?;
     let root = match &dev.data {
@@ -160,21 +156,21 @@ pub fn run(global: &Global, dev: &Dev) -> Result<Exit, Failure> {
         }
         None => temp_dir::create(&std::env::temp_dir(), "ios-dev")?,
     };
-    let mut members = Members { root, temporary: dev.data.is_none(), all: Vec::new() };
+    let launched = LocalCluster::new(&program, &root);
+    let mut members = Members { launched, temporary: dev.data.is_none(), restart_commands: Vec::new(), crashed: None };
     let outcome = run_in(global, &cluster, &mut members, &stop);
     members.end(&cluster);
     outcome
 }
 
 fn run_in(global: &Global, cluster: &Cluster, members: &mut Members, stop: &AtomicBool) -> Result<Exit, Failure> {
-    let config = members.root.join("ios.toml");
+    let config = members.launched.config();
     write_config(cluster, &config)?;
     for id in 0..cluster.nodes {
-        let member = Member::start(global, id, &members.root, &config)?;
-        members.all.push(member);
+        members.start(global, (Ipv4Addr::LOCALHOST, cluster.base_port + u16::from(id)).into())?;
     }
     announce(cluster, members, &config)?;
-    supervise(cluster, members, stop)
+    supervise(members, stop)
 }
 
 /// Writes `ios.toml`. If it exists, checks that it describes the same cluster, which then continues.
@@ -214,20 +210,64 @@ fn write_config(cluster: &Cluster, path: &Path) -> Result<(), Failure> {
 }
 
 struct Members {
-    /// Absolute path of the directory that holds the configuration, data and logs.
-    root: PathBuf,
+    launched: LocalCluster,
     /// Whether the directory was created for this run only.
     temporary: bool,
-    all: Vec<Member>,
+    /// The shell command that starts each member again.
+    restart_commands: Vec<String>,
+    /// The first member that was killed, or that stopped because of an error.
+    crashed: Option<u8>,
 }
 
 impl Members {
+    /// Starts the member with the next id.
+    fn start(&mut self, global: &Global, client: SocketAddr) -> Result<(), Failure> {
+        let member = self.launched.add(client);
+        let (level, listen) = (global.log.as_deref().unwrap_or("info"), Listen::default());
+        let (id, config, data) = (NodeId(member.id), Some(&*member.config), &member.data);
+        let restart = ServeCommand { id, config, data, listen: &listen, log: Some(level) }.text().ok_or_else(|| {
+            let why =
+                format!("the path {} has unprintable characters; choose another directory with --data", data.display());
+            Failure::new(Exit::Usage, why)
+        })?;
+        // The member stays in this process group, so that Ctrl-Z pauses the whole cluster.
+        member.spawn(member.serve_command().args(["--init", "--log", level]))?;
+        self.restart_commands.push(restart);
+        Ok(())
+    }
+
+    /// Prints a notice for each member that has ended since the last call.
+    fn report_exits(&mut self) {
+        for (id, restart) in (0..).zip(&self.restart_commands) {
+            let member = self.launched.get_mut(id);
+            let Some(status) = member.exit_status() else { continue };
+            self.crashed = self.crashed.or((!status.success()).then_some(id));
+            notice(format_args!(
+                "n{id} has stopped ({}); its log is {}",
+                describe_exit(status),
+                member.log_file.display()
+            ));
+            if status.code().is_some_and(|code| code != 0) {
+                notice(format_args!("  {}", member.last_log_line()));
+            }
+            notice(format_args!("to start it again, run in another terminal:\n  {restart}"));
+        }
+    }
+
+    /// The members that were started.
+    fn started(&self) -> &[Member] {
+        &self.launched.members()[..self.restart_commands.len()]
+    }
+
     /// Stops all members and removes a temporary directory, unless its data may still be of use.
     fn end(&mut self, cluster: &Cluster) {
-        self.all.iter_mut().for_each(Member::stop);
-        let root = quoted(&self.root.display().to_string());
+        for id in self.launched.ids() {
+            let has_failed = self.launched.get_mut(id).stop().is_some_and(|status| !status.success());
+            self.crashed = self.crashed.or(has_failed.then_some(id));
+        }
+        let root = quoted(&self.launched.root().display().to_string());
         match self.remove() {
-            _ if self.all.is_empty() => {}
+            _ if self.started().is_empty() => {}
             Ok(true) => notice("stopped; the temporary data is removed"),
             Ok(false) => {
                 notice(format_args!("stopped; to start the cluster again:  {} --data {root}", cluster.command))
@@ -245,13 +285,13 @@ impl Members {
         if !self.temporary {
             return Ok(false);
         }
-        if let Some(member) = self.all.iter().find(|member| member.crashed) {
-            return Err(format!("n{} did not stop cleanly", member.id));
+        if let Some(id) = self.crashed {
+            return Err(format!("n{id} did not stop cleanly"));
         }
         // A member that was restarted by hand holds the lock of its directory. The locks taken here keep members from
         // starting while their data is deleted.
         let mut claimed = Vec::new();
-        for member in &self.all {
+        for member in self.started() {
             match Directory::claim(&member.data) {
                 Ok(directory) => claimed.push(directory),
                 Err(DirectoryError::Locked { .. }) => {
@@ -260,82 +300,20 @@ impl Members {
                 Err(error) => return Err(error.to_string()),
             }
         }
-        fs::remove_dir_all(&self.root).map_err(|error| format!("the data cannot be deleted: {error}"))?;
+        fs::remove_dir_all(self.launched.root()).map_err(|error| format!("the data cannot be deleted: {error}"))?;
         Ok(true)
     }
 }
 
-struct Member {
-    id: u8,
-    child: Child,
-    data: PathBuf,
-    log: PathBuf,
-    /// Shell command that starts it again.
-    restart: String,
-    /// Its end was noticed and printed.
-    over: bool,
-    /// It was killed, or stopped because of an error.
-    crashed: bool,
-}
-
-impl Member {
-    fn start(global: &Global, id: u8, root: &Path, config: &Path) -> Result<Self, Failure> {
-        let log = root.join(format!("n{id}.log"));
-        let data = root.join(format!("n{id}"));
-        let level = global.log.as_deref().unwrap_or("info");
-        let listen = Listen::default();
-        let again =
-            ServeCommand { id: NodeId(id), config: Some(config), data: &data, listen: &listen, log: Some(level) };
-        let restart = again.text().ok_or_else(|| {
-            let why =
-                format!("the path {} has unprintable characters; choose another directory with --data", root.display());
-            Failure::new(Exit::Usage, why)
-        })?;
-        let start = StartOptions {
-            id,
-            config,
-            data: &data,
-            log: &log,
-            level,
-            options: &["--init"],
-            own_process_group: false,
-            environment: &[],
-        };
-        let child = member_process::start(start)?;
-        Ok(Self { id, child, data, log, restart, over: false, crashed: false })
-    }
-
-    /// Prints a notice once if the member has ended.
-    fn check_exit(&mut self) {
-        if self.over {
-            return;
-        }
-        let Ok(Some(status)) = self.child.try_wait() else { return };
-        (self.over, self.crashed) = (true, !status.success());
-        notice(format_args!("n{} has stopped ({}); its log is {}", self.id, how_it_ended(status), self.log.display()));
-        if status.code().is_some_and(|code| code != 0)
-            && let Ok(log) = fs::read_to_string(&self.log)
-        {
-            notice(format_args!("  {}", member_process::last_message(&log)));
-        }
-        notice(format_args!("to start it again, run in another terminal:\n  {}", self.restart));
-    }
-
-    fn stop(&mut self) {
-        // `ios serve --until-eof` stops at the end of its input.
-        drop(self.child.stdin.take());
-        match self.child.wait() {
-            Ok(status) => self.crashed |= !status.success(),
-            Err(error) => notice(format_args!("ios: waiting for n{}: {error}", self.id)),
-        }
-    }
-}
-
 fn announce(cluster: &Cluster, members: &Members, config: &Path) -> Result<(), Failure> {
-    line(format_args!("cluster of {} in {}; press Ctrl-C to stop it", cluster.nodes, members.root.display()))?;
-    for (Member { id, child, .. }, etcd) in members.all.iter().zip(&cluster.etcd_ports) {
-        let client = cluster.base_port + u16::from(*id);
-        let (peer, http, pid) = (client + PEER_PORT_OFFSET, client + HTTP_PORT_OFFSET, child.id());
+    line(format_args!(
+        "cluster of {} in {}; press Ctrl-C to stop it",
+        cluster.nodes,
+        members.launched.root().display()
+    ))?;
+    for (member, etcd) in members.started().iter().zip(&cluster.etcd_ports) {
+        let (id, client, pid) = (member.id, member.client.port(), Pid::as_raw(member.pid()));
+        let (peer, http) = (client + PEER_PORT_OFFSET, client + HTTP_PORT_OFFSET);
         line(format_args!(
             "  n{id}  clients 127.0.0.1:{client}  peers 127.0.0.1:{peer}  http 127.0.0.1:{http}  \
              etcd 127.0.0.1:{etcd}  pid {pid}"
@@ -349,7 +327,7 @@ fn announce(cluster: &Cluster, members: &Members, config: &Path) -> Result<(), F
         ))?;
     }
     line("to restart a member after killing it, run in another terminal:")?;
-    members.all.iter().try_for_each(|member| line(format_args!("  {}", member.restart)))?;
+    members.restart_commands.iter().try_for_each(|command| line(format_args!("  {command}")))?;
     let config = quoted(&config.display().to_string());
     line(format_args!("interactive client:  ios --config {config}"))?;
     line(format_args!("state of the members:  ios status --config {config}"))?;
@@ -367,33 +345,21 @@ fn etcd_endpoints(cluster: &Cluster) -> String {
     cluster.etcd_ports.iter().map(|port| format!("127.0.0.1:{port}")).collect::<Vec<_>>().join(",")
 }
 
-/// The leader, if a running member knows one.
-fn leader(cluster: &Cluster, members: &Members) -> Option<NodeId> {
-    let running = members.all.iter().filter(|member| !member.over);
-    let ports = running.map(|member| cluster.base_port + u16::from(member.id));
-    let addresses = ports.map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
-    addresses.filter_map(|address| ask_status(address, STATUS_TIMEOUT).ok()).find_map(|status| status.leader)
-}
-
 /// Reports members that end, until `stop` is set or all have ended.
-fn supervise(cluster: &Cluster, members: &mut Members, stop: &AtomicBool) -> Result<Exit, Failure> {
+fn supervise(members: &mut Members, stop: &AtomicBool) -> Result<Exit, Failure> {
     let mut ready = false;
-    // No message is ever sent: the channel serves as a timer.
-    let (_never, nothing) = channel::<()>();
     while !stop.load(Ordering::Acquire) {
-        members.all.iter_mut().for_each(Member::check_exit);
-        if members.all.iter().all(|member| member.over) {
+        members.report_exits();
+        if members.started().iter().all(|member| member.pid().is_none()) {
             notice("all members have stopped");
             return Ok(Exit::Error);
         }
-        if !ready && let Some(leader) = leader(cluster, members) {
+        if !ready && let Some(leader) = members.launched.leader() {
             ready = true;
-            line(format_args!("ready: {leader} leads"))?;
+            line(format_args!("ready: n{leader} leads"))?;
         }
-        match nothing.recv_timeout(CHECK_EVERY) {
-            Err(RecvTimeoutError::Timeout) => {}
-            _ => unreachable!("the sender lives and is silent"),
-        }
+        #[expect(clippy::disallowed_methods, reason = "other processes can only be polled")]
+        std::thread::sleep(CHECK_EVERY);
     }
     Ok(Exit::Ok)
 }

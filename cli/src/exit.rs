@@ -6,6 +6,7 @@ use iosdb_core::{
     interface::Fault,
     message::{LinkRefusal, Refusal},
 };
+use iosdb_harness::LaunchError;
 use iosdb_server::server::ServerError;
 use std::{fmt, process::ExitCode};
 
@@ -123,6 +124,12 @@ impl Failure {
             Exit::Unknown,
             format!("outcome unknown: {why}; the operation may have taken effect, or may still do so"),
         )
+    }
+}
+
+impl From<LaunchError> for Failure {
+    fn from(error: LaunchError) -> Self {
+        Self::new(Exit::Error, error.to_string())
     }
 }
 

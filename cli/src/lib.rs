@@ -11,7 +11,6 @@ pub mod options;
 mod backup;
 mod nonblocking_output;
 mod serve;
-pub mod member_process;
 mod children;
 pub mod signals;
 mod shell_commands;
@@ -42,7 +41,7 @@ mod member;
 mod new_disk;
 mod recover;
 
-pub use config::ClusterFile;
+pub use children::program::own_path;
 pub use inspect::problems;
 
 use arguments::{Arguments, Command};

@@ -206,11 +206,6 @@ fn ownership_advice(error: &ServerError, command: &ServeCommand<'_>) -> Option<S
     }
 }
 
-/// Starts a member in this process, for `ios bench`.
-pub fn start(file: &ClusterFile, id: NodeId, data: PathBuf) -> Result<Server, Failure> {
-    Server::start(config_of(file, id, data), empty_store(file)).map_err(Failure::server)
-}
-
 /// An empty store with this member's quota.
 pub fn empty_store(file: &ClusterFile) -> Store {
     let state = file.max_state_bytes.unwrap_or_else(|| memory_limit() / 4);

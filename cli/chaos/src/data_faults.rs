@@ -8,13 +8,8 @@ use crate::{
     outcome::{FaultOutcome, RunError, failed},
     test_cluster::{RECOVERED_WITHIN, TestCluster, no_effect, took_effect},
 };
-use iosdb::{
-    ClusterFile,
-    exit::{Exit, Failure},
-    problems,
-};
-use iosdb_core::{ids::NodeId, time::Span};
-use iosdb_server::server;
+use iosdb::{exit::Exit, problems};
+use iosdb_core::time::Span;
 use rand::{Rng, seq::SliceRandom};
 use std::{fs, path::Path};
 
@@ -147,8 +142,7 @@ pub fn emptied(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     does_not_start(cluster, id, "does not exist")?;
     fs::create_dir(&data).map_err(|error| failed("make a directory", error))?;
     does_not_start(cluster, id, "is empty")?;
-    let file = ClusterFile::load(&cluster.members.root().join("ios.toml")).map_err(Failure::from)?;
-    server::format(&data, NodeId(id), &file.configuration).map_err(Failure::server)?;
+    cluster.members.get(id).format()?;
     let reason = refused(cluster, id, "empty or replaced")?;
     remove(&data)?;
     rename(&own, &data)?;

@@ -5,10 +5,13 @@ use crate::{
     process_faults::killed,
     test_cluster::{RECOVERED_WITHIN, TestCluster, took_effect},
 };
+use iosdb_client::ask;
 use iosdb_core::{
     ids::{DiskNonce, NodeId},
+    message::{Admin, ClientRequest, ClientResponse},
     time::Span,
 };
+use iosdb_harness::Member;
 use iosdb_server::directory::Directory;
 use std::fs;
 
@@ -33,7 +36,7 @@ pub fn lost_disk(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     })?;
     cluster.wait_between(DOWNTIME.0, DOWNTIME.1)?;
     let running = cluster.members.get(others[0]).client;
-    cluster.members.get_mut(id).start_new_disk(running)?;
+    cluster.members.get_mut(id).start(&["--join", &running.to_string(), "--replace"], &[])?;
     let new = await_voter(cluster, id, Some(old))?;
     took_effect(format!("{victim} lost disk {old}, and disk {new} votes in its place"))
 }
@@ -46,10 +49,18 @@ fn await_voter(cluster: &mut TestCluster, id: u8, lost: Option<DiskNonce>) -> Re
         let members = &mut cluster.members;
         // The member removes its mark when it sees that it votes.
         let votes = !Directory::is_joining(&members.get(id).data);
-        let own = members.get(id).disk_of(id).filter(|disk| votes && Some(*disk) != lost);
-        agreed = own.filter(|_| members.ids().all(|other| members.get(other).disk_of(id) == own));
-        ended = members.unexpected_exit();
+        let own = disk_of(members.get(id), id).filter(|disk| votes && Some(*disk) != lost);
+        agreed = own.filter(|_| members.ids().all(|other| disk_of(members.get(other), id) == own));
+        ended = members.check().err();
         agreed.is_some() || ended.is_some()
     })?;
-    agreed.ok_or_else(|| RunError::Violation(ended.expect("one of the two ended the wait")))
+    agreed.ok_or_else(|| RunError::Violation(ended.expect("one of the two ended the wait").to_string()))
+}
+
+/// The disk that votes for member `id`, as far as `member` knows; `None` if it does not answer.
+fn disk_of(member: &Member, id: u8) -> Option<DiskNonce> {
+    match ask(member.client, &ClientRequest::new(0, Admin::Roster), Span::millis(500)).ok()? {
+        ClientResponse::Roster { roster, .. } => roster.voters.get(&NodeId(id)).map(|disk| disk.nonce),
+        _ => None,
+    }
 }

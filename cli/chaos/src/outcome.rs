@@ -1,6 +1,7 @@
 //! The outcome of a fault, and the reasons why a run ends early.
 
 use iosdb::exit::Failure;
+use iosdb_harness::LaunchError;
 
 /// The outcome of an injected fault.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -27,6 +28,12 @@ pub enum RunError {
 impl From<Failure> for RunError {
     fn from(failure: Failure) -> Self {
         RunError::Failed(failure)
+    }
+}
+
+impl From<LaunchError> for RunError {
+    fn from(error: LaunchError) -> Self {
+        RunError::Failed(error.into())
     }
 }
 

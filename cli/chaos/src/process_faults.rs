@@ -6,6 +6,7 @@ use crate::{
 };
 use iosdb_core::time::Span;
 use rustix::process::Signal;
+use std::os::unix::process::ExitStatusExt;
 
 const KILL: i32 = 9;
 /// Shortest and longest time between the end of a process and its restart.
@@ -33,7 +34,7 @@ pub fn kill_all(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
 
 /// Kills a member. It is a violation if the member has ended before.
 pub fn killed(cluster: &mut TestCluster, id: u8) -> Result<(), RunError> {
-    match cluster.members.get_mut(id).kill() {
+    match cluster.members.get_mut(id).kill().and_then(|status| status.signal()) {
         Some(KILL) => Ok(()),
         other => Err(RunError::Violation(format!("n{id} ended before it was killed (signal {other:?})"))),
     }
@@ -43,11 +44,11 @@ pub fn killed(cluster: &mut TestCluster, id: u8) -> Result<(), RunError> {
 pub fn pause(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let id = cluster.pick_member();
     let victim = cluster.describe(id);
-    cluster.members.get(id).signal(Signal::STOP)?;
+    cluster.signal(id, Signal::STOP)?;
     cluster
         .require(Span::secs(5), &format!("n{id} stands still"), |cluster| process_state(cluster, id) == Some('T'))?;
     let paused = cluster.wait_between(PAUSE.0, PAUSE.1);
-    cluster.members.get(id).signal(Signal::CONT)?;
+    cluster.signal(id, Signal::CONT)?;
     took_effect(format!("{victim} was paused for {}", paused?))
 }
 

@@ -5,14 +5,11 @@ use crate::{
     claim_rules::Disturbance,
     clock_faults, data_faults, disk_faults,
     load::{Load, Observations},
-    lost_disk,
-    members::{Members, own_address, peer_addresses},
-    network_faults,
+    lost_disk, members, network_faults,
     outcome::{FaultOutcome, RunError},
     overload_faults,
     plan::{Fault, Plan},
     process_faults,
-    relay::Relay,
     report::{End, Report, Round, check_history, seconds},
     test_cluster::TestCluster,
 };
@@ -29,7 +26,6 @@ use rand::Rng;
 use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
 use std::{
     fs,
-    net::Ipv4Addr,
     path::{Path, PathBuf},
 };
 
@@ -48,12 +44,10 @@ segment_records = 1024
 
 /// Runs `ios-chaos` and prints its report. The exit code is [`Exit::Error`] unless all checks succeeded.
 pub fn run(global: &Global, chaos: &Chaos) -> Result<Exit, Failure> {
-    // Two simultaneous runs need different addresses, even with the same seed.
-    let mut address_rng = ChaCha8Rng::seed_from_u64(unix_ns() ^ (u64::from(std::process::id()) << 40));
-    let seed = chaos.seed.unwrap_or_else(|| address_rng.random_range(0..1_000_000));
+    let seed = chaos.seed.unwrap_or_else(|| ChaCha8Rng::seed_from_u64(unix_ns()).random_range(0..1_000_000));
     let root = make_root(chaos)?;
     notice(format_args!("chaos with seed {seed}, {} members, in {}", chaos.nodes, root.display()));
-    let mut cluster = match set_up(chaos, seed, &root, &mut address_rng) {
+    let mut cluster = match set_up(chaos, seed, &root) {
         Ok(cluster) => cluster,
         Err(RunError::Failed(failure)) => return Err(failure),
         Err(RunError::Stopped) => return Ok(Exit::Error),
@@ -85,12 +79,9 @@ fn make_root(chaos: &Chaos) -> Result<PathBuf, Failure> {
 }
 
 /// Starts the relay, the members and the clients, and waits for the first leader.
-fn set_up(chaos: &Chaos, seed: u64, root: &Path, address_rng: &mut ChaCha8Rng) -> Result<TestCluster, RunError> {
-    let ips: Vec<Ipv4Addr> = (0..chaos.nodes).map(|_| own_address(address_rng)).collect();
-    let relay = Relay::start(&peer_addresses(&ips), own_address(address_rng), seed)
-        .map_err(|error| Failure::system("start the relay", error))?;
-    let mut members = Members::prepare(root, &ips, &relay, SETTINGS)?;
-    members.ids().try_for_each(|id| members.get_mut(id).start(&[]))?;
+fn set_up(chaos: &Chaos, seed: u64, root: &Path) -> Result<TestCluster, RunError> {
+    let (mut members, relay) = members::prepare(root, chaos.nodes, SETTINGS, seed)?;
+    members.start()?;
     let load = Load::start(chaos, &members.endpoints(), seed)?;
     let mut cluster = TestCluster::new(members, relay, load, ChaCha8Rng::seed_from_u64(seed), stop_flag()?);
     cluster.await_first_leader().map(|()| cluster)

@@ -2,7 +2,6 @@
 
 use crate::{
     load::Load,
-    members::Members,
     outcome::{FaultOutcome, RunError, failed},
     relay::Relay,
 };
@@ -10,9 +9,11 @@ use iosdb_core::{
     ids::Index,
     time::{Span, Time},
 };
+use iosdb_harness::{LaunchError, LocalCluster};
 use iosdb_net::clock::{Clock, until};
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
+use rustix::process::Signal;
 use std::{
     ffi::OsString,
     sync::{
@@ -34,7 +35,7 @@ const ANSWERS_MIN: u64 = 20;
 /// The state that all faults work with.
 #[derive(Debug)]
 pub struct TestCluster {
-    pub members: Members,
+    pub members: LocalCluster,
     /// The network between the members.
     pub relay: Relay,
     pub load: Load,
@@ -50,7 +51,7 @@ pub struct TestCluster {
 
 impl TestCluster {
     /// Setting `stop` ends every wait with [`RunError::Stopped`].
-    pub fn new(members: Members, relay: Relay, load: Load, rng: ChaCha8Rng, stop: Arc<AtomicBool>) -> Self {
+    pub fn new(members: LocalCluster, relay: Relay, load: Load, rng: ChaCha8Rng, stop: Arc<AtomicBool>) -> Self {
         let clock = Clock::default();
         Self { members, relay, load, rng, clock, stop, sleeper: channel(), longest_recovery: Span::ZERO }
     }
@@ -119,17 +120,22 @@ impl TestCluster {
 
     /// Starts a member without extra environment variables.
     pub fn start(&mut self, id: u8) -> Result<(), RunError> {
-        Ok(self.members.get_mut(id).start(&[])?)
+        Ok(self.members.get_mut(id).start(&[], &[])?)
     }
 
     /// Starts a member with these additional environment variables.
     pub fn start_in(&mut self, id: u8, environment: &[(&'static str, OsString)]) -> Result<(), RunError> {
-        Ok(self.members.get_mut(id).start(environment)?)
+        Ok(self.members.get_mut(id).start(&[], environment)?)
+    }
+
+    /// It is a violation if the member does not run.
+    pub fn signal(&self, id: u8, signal: Signal) -> Result<(), RunError> {
+        self.members.get(id).signal(signal).map_err(violation)
     }
 
     /// Stops a member with SIGTERM. Any exit code except 0 is a violation.
     pub fn stop(&mut self, id: u8) -> Result<(), RunError> {
-        self.members.get(id).signal(rustix::process::Signal::TERM)?;
+        self.signal(id, Signal::TERM)?;
         match self.await_exit(id)? {
             Some(0) => Ok(()),
             code => {
@@ -153,12 +159,10 @@ impl TestCluster {
 
     /// Waits until the cluster has its first leader.
     pub fn await_first_leader(&mut self) -> Result<(), RunError> {
-        let mut ended = None;
         self.require(RECOVERED_WITHIN, "the new cluster finds a leader", |cluster| {
-            ended = cluster.members.unexpected_exit();
-            ended.is_some() || cluster.members.leader().is_some()
+            cluster.members.check().is_err() || cluster.members.leader().is_some()
         })?;
-        ended.map_or(Ok(()), |ended| Err(RunError::Violation(ended)))
+        self.members.check().map_err(violation)
     }
 
     /// Waits until clients get answers and every member has caught up and repaired its data. The next fault may begin
@@ -176,11 +180,8 @@ impl TestCluster {
                 format!("n{id} runs, follows a leader, has caught up to index {goal} and has a complete log");
             self.require(RECOVERED_WITHIN, &condition, |cluster| cluster.has_recovered(id, goal))?;
         }
-        match self.members.unexpected_exit() {
-            Some(ended) => Err(RunError::Violation(ended)),
-            None if self.load.has_ended() => Err(failed("go on", "a client has ended")),
-            None => Ok(()),
-        }
+        self.members.check().map_err(violation)?;
+        if self.load.has_ended() { Err(failed("go on", "a client has ended")) } else { Ok(()) }
     }
 
     /// The highest commit index that a member reports.
@@ -208,6 +209,10 @@ impl TestCluster {
         })?;
         Ok(hash)
     }
+}
+
+fn violation(error: LaunchError) -> RunError {
+    RunError::Violation(error.to_string())
 }
 
 pub fn took_effect(proof: impl Into<String>) -> Result<FaultOutcome, RunError> {

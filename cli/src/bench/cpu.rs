@@ -10,10 +10,8 @@ use iosdb_core::{
     message::{Body, ClientRequest, ClientResponse},
     time::Span,
 };
-use iosdb_net::{
-    clock::{process_processor_time, thread_processor_time},
-    names::Address,
-};
+use iosdb_harness::{LocalCluster, Member};
+use iosdb_net::{clock::thread_processor_time, names::Address};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
@@ -26,18 +24,13 @@ const ASK_WITHIN: Span = Span::millis(500);
 /// One tick of `/proc/PID/stat`: 10 ms on all common architectures.
 const TICK: Span = Span::millis(10);
 
-/// The location of the servers, for measuring their processor time.
-pub enum Servers {
-    /// All threads of this process except the load generator.
-    InProcess,
-    /// Other processes on this machine.
-    Processes {
-        pids: BTreeSet<u32>,
-        /// The number of members whose processes were found.
-        found: usize,
-        /// The number of members of the cluster.
-        members: usize,
-    },
+/// The processes of the members that run on this machine.
+pub struct Servers {
+    pub pids: BTreeSet<u32>,
+    /// The number of members whose processes were found.
+    pub found: usize,
+    /// The number of members of the cluster.
+    pub members: usize,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -75,29 +68,21 @@ impl Servers {
         let sockets: Vec<Vec<u64>> = addresses.iter().filter_map(holder).filter(|held| !held.is_empty()).collect();
         let holders = holders(&sockets.concat().into_iter().collect());
         let found = sockets.iter().filter(|sockets| sockets.iter().any(|socket| holders.contains_key(socket))).count();
-        Self::Processes { pids: holders.into_values().collect(), found, members: addresses.len() }
+        Self { pids: holders.into_values().collect(), found, members: addresses.len() }
     }
 
-    /// The number of members with a known processor time, and the number of all members. `None` if all run in this
-    /// process.
-    pub fn coverage(&self) -> Option<(usize, usize)> {
-        match self {
-            Servers::InProcess => None,
-            Servers::Processes { found, members, .. } => Some((*found, *members)),
-        }
+    pub fn of(cluster: &LocalCluster) -> Self {
+        let pids = cluster.members().iter().filter_map(Member::pid);
+        let pids: BTreeSet<u32> = pids.map(|pid| pid.as_raw_pid().unsigned_abs()).collect();
+        Self { found: pids.len(), members: cluster.members().len(), pids }
     }
 
     /// Reads the processor time used so far.
     pub fn used(&self) -> CpuTime {
         let client = thread_processor_time();
-        let servers = match self {
-            Servers::InProcess => Some(Span(process_processor_time().0.saturating_sub(client.0))),
-            Servers::Processes { pids, .. } if pids.is_empty() => None,
-            // If a process has ended, the sum is useless.
-            Servers::Processes { pids, .. } => {
-                pids.iter().map(|pid| processor_time(*pid)).sum::<Option<u64>>().map(Span)
-            }
-        };
+        // If a process has ended, the sum is useless.
+        let sum: Option<u64> = self.pids.iter().map(|pid| processor_time(*pid)).sum();
+        let servers = sum.filter(|_| !self.pids.is_empty()).map(Span);
         CpuTime { client, servers }
     }
 }
@@ -194,14 +179,8 @@ mod tests {
     fn a_listening_process_is_found() {
         let socket = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = socket.local_addr().unwrap();
-        match Servers::find(&[address.to_string()]) {
-            Servers::Processes { pids, found: 1, members: 1 } if cfg!(target_os = "linux") => {
-                assert_eq!(pids, BTreeSet::from([std::process::id()]));
-            }
-            Servers::Processes { pids, found: 0, members: 1 } if !cfg!(target_os = "linux") => {
-                assert_eq!(pids, BTreeSet::new());
-            }
-            other => panic!("{:?}", other.coverage()),
-        }
+        let Servers { pids, found, members } = Servers::find(&[address.to_string()]);
+        let own = BTreeSet::from_iter(cfg!(target_os = "linux").then(std::process::id));
+        assert_eq!((found, members, pids), (own.len(), 1, own));
     }
 }

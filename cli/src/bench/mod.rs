@@ -6,7 +6,7 @@
 //! | `run` | many clients at once, in a closed or an open loop | [`load`] |
 //! | `sweep` | the same for several numbers of clients | this one |
 //!
-//! If the command line names no cluster, a temporary one is started in this process ([`local`]). The results of a run
+//! If the command line names no cluster, a temporary one is started ([`local`]). The results of a run
 //! ([`measurement`]) are printed ([`report`]) and optionally appended to CSV files ([`csv`]). Failed requests are
 //! counted separately and never as throughput.
 
@@ -36,9 +36,10 @@ use cpu::Servers;
 use csv::CsvFiles;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use iosdb_core::{client::ClientOptions, time::Span};
+use iosdb_harness::Addresses;
 use iosdb_server::disk::Persistence;
 use load::Plan;
-use local::{LocalCluster, TempDir};
+use local::TempDir;
 use measurement::Measurement;
 use std::io::{IsTerminal, stderr};
 use workload::{Length, Workload};
@@ -106,10 +107,10 @@ fn on_cluster(
     measure: impl FnOnce(&Target) -> Result<Exit, Failure>,
 ) -> Result<Exit, Failure> {
     let client = client_options(global);
-    if LocalCluster::is_wanted(global) {
+    if local::is_wanted(global) {
         let directory = TempDir::create(&load.data)?;
-        let cluster = LocalCluster::start(load.nodes, Persistence::default(), &directory)?;
-        let outcome = measure(&Target { endpoints: cluster.endpoints(), servers: Servers::InProcess, client });
+        let cluster = local::start(&Addresses::free(load.nodes)?, Persistence::default(), &directory)?;
+        let outcome = measure(&Target { endpoints: cluster.endpoints(), servers: Servers::of(&cluster), client });
         cluster.stop()?;
         return outcome;
     }

@@ -2,7 +2,7 @@
 
 use super::{
     arguments::{BenchDisk, BenchPut},
-    local::{LocalCluster, TempDir},
+    local::{self, TempDir},
     report::{histogram, times},
 };
 use crate::{
@@ -16,6 +16,7 @@ use iosdb_core::{
     interface::{DiskAction, FileId},
     service::Access,
 };
+use iosdb_harness::Addresses;
 use iosdb_net::clock::Clock;
 use iosdb_server::disk::{Files, Persistence};
 use iosdb_store::{Operation, request::encode};
@@ -48,8 +49,8 @@ pub fn put(global: &Global, bench: &BenchPut) -> Result<Exit, Failure> {
     let directory = TempDir::create(&bench.measure.data)?;
     let mut probe = DiskProbe::new(directory.path(), bench.persistence, 0, bench.measure.size)?;
     let mut global = global.clone();
-    let cluster = if LocalCluster::is_wanted(&global) {
-        let cluster = LocalCluster::start(bench.nodes, bench.persistence, &directory)?;
+    let cluster = if local::is_wanted(&global) {
+        let cluster = local::start(&Addresses::free(bench.nodes)?, bench.persistence, &directory)?;
         global.endpoints = cluster.endpoints();
         Some(cluster)
     } else {

@@ -112,11 +112,9 @@ fn sweep_row(measured: &Measurement) -> Vec<String> {
 /// The processor time per request. That of the servers is known only if they run on this machine.
 fn processor(servers: &Servers, measured: &Measurement) -> String {
     let (client, by_servers) = measured.processor_us();
-    let by_servers = match (by_servers, servers.coverage()) {
-        (Some(us), Some((found, members))) => format!("{us:.1} us ({found} of {members} members are on this machine)"),
-        (Some(us), None) => format!("{us:.1} us"),
-        (None, _) => "not known".to_owned(),
-    };
+    let Servers { found, members, .. } = servers;
+    let known = |us| format!("{us:.1} us ({found} of {members} members are on this machine)");
+    let by_servers = by_servers.map_or("not known".to_owned(), known);
     format!("servers {by_servers}, load generator {client:.1} us")
 }
 
@@ -147,7 +145,7 @@ pub fn times_json(name: &str, times: &Histogram<u64>) -> Value {
 fn run_json(plan: &Plan, servers: &Servers, measured: &Measurement) -> Value {
     let (sessions, connections) = plan.sessions();
     let (client_us, servers_us) = measured.processor_us();
-    let coverage = servers.coverage().map(|(found, members)| json!({"found": found, "members": members}));
+    let coverage = json!({"found": servers.found, "members": servers.members});
     json!({
         "clients": measured.clients,
         "sessions": sessions,

@@ -5,7 +5,6 @@
 //! turns), if idle connections stay open and others are closed, and if the memory of the member grows by no more than
 //! [`ClientLimits::cost`].
 
-mod processes;
 mod clients;
 
 use clap::Args;
@@ -14,7 +13,7 @@ use iosdb::{
     bench::{
         cpu::Servers,
         load::{self, Plan},
-        local::{LocalCluster, TempDir},
+        local::{self, TempDir},
         measurement::Measurement,
         memory,
         report::{times_json, times_table},
@@ -27,9 +26,12 @@ use iosdb::{
 };
 use iosdb_client::{ask_status, find_cluster};
 use iosdb_core::{service::Access, time::Span};
-use iosdb_server::server::{ClientLimits, raise_file_limit};
+use iosdb_harness::Addresses;
+use iosdb_server::{
+    disk::Persistence,
+    server::{ClientLimits, raise_file_limit},
+};
 use iosdb_store::{Operation, request::encode};
-use processes::ProcessCluster;
 use serde_json::{Value, json};
 use std::{net::SocketAddr, path::PathBuf};
 
@@ -84,7 +86,7 @@ pub struct BenchAbuse {
 
 /// Runs the benchmark. The exit code is [`Exit::Unhealthy`] if a limit was exceeded.
 pub fn abuse(global: &Global, bench: &BenchAbuse) -> Result<Exit, Failure> {
-    let is_local = LocalCluster::is_wanted(global);
+    let is_local = local::is_wanted(global);
     let size = ClientCounts {
         idle: bench.idle as usize,
         garbage: bench.garbage as usize,
@@ -106,9 +108,10 @@ pub fn abuse(global: &Global, bench: &BenchAbuse) -> Result<Exit, Failure> {
         return on_cluster(global, bench, size, &endpoints, &[], || Ok(()));
     }
     let directory = TempDir::create(&bench.data)?;
-    let mut cluster = ProcessCluster::start(bench.nodes, &directory)?;
-    let (endpoints, etcd) = (cluster.endpoints.clone(), cluster.etcd.clone());
-    on_cluster(global, bench, size, &endpoints, &etcd, || cluster.check())
+    let addresses = Addresses::free(bench.nodes)?;
+    let mut cluster = local::start(&addresses, Persistence::default(), &directory)?;
+    let etcd: Vec<String> = addresses.iter().map(|member| member.etcd.to_string()).collect();
+    on_cluster(global, bench, size, &cluster.endpoints(), &etcd, || Ok(cluster.check()?))
 }
 
 /// `etcd` has the addresses for clients of etcd in the order of the endpoints, or none. `check` fails if a member of a
@@ -133,9 +136,7 @@ fn on_cluster(
     let (mut turns, mut observed) = (Vec::new(), Vec::new());
     for _ in 0..bench.turns {
         let without = load::run(&plan, &servers, None, &mut |_, _| {})?;
-        if let Servers::Processes { pids, .. } = &servers {
-            baseline.get_or_insert_with(|| memory::take_baseline(pids));
-        }
+        baseline.get_or_insert_with(|| memory::take_baseline(&servers.pids));
         let abusive = AbusiveClients::connect(targets, size)
             .map_err(|error| Failure::system("connect the abusive clients", error))?;
         let with = load::run(&plan, &servers, None, &mut |_, _| {});

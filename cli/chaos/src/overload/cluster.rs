@@ -1,14 +1,9 @@
-//! Three member processes behind a bottleneck: the relay or the slow disks of `ios-chaos`.
+//! Three member processes behind a bottleneck: the relay or the slow disks.
 
 use super::Bottleneck;
-use crate::{
-    members::{Members, own_address, peer_addresses},
-    relay::Relay,
-    slow_disk::SlowDisks,
-};
+use crate::{members, relay::Relay, slow_disk::SlowDisks};
 use iosdb::exit::{Exit, Failure};
-use iosdb_net::clock::unix_ns;
-use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
+use iosdb_harness::LocalCluster;
 use std::path::Path;
 
 /// No snapshots. One would take half of a slow disk for several steps, whatever their load, and then steps could not be
@@ -17,7 +12,7 @@ const SETTINGS: &str = "[node]\nsnapshot_interval = 0\nsnapshot_growth = 0\n";
 
 /// The members are killed when this value is dropped.
 pub struct NarrowCluster {
-    members: Members,
+    members: LocalCluster,
     relay: Relay,
     /// `None` if the links are the bottleneck.
     disks: Option<SlowDisks>,
@@ -26,16 +21,12 @@ pub struct NarrowCluster {
 impl NarrowCluster {
     /// Starts the members in `root`, without a limit.
     pub fn start(bottleneck: Bottleneck, root: &Path) -> Result<Self, Failure> {
-        let mut rng = ChaCha8Rng::seed_from_u64(unix_ns() ^ (u64::from(std::process::id()) << 40));
-        let ips = [(); 3].map(|()| own_address(&mut rng));
-        let relay = Relay::start(&peer_addresses(&ips), own_address(&mut rng), 0);
-        let relay = relay.map_err(|error| Failure::system("start the relay", error))?;
-        let mut members = Members::prepare(root, &ips, &relay, SETTINGS)?;
+        let (mut members, relay) = members::prepare(root, 3, SETTINGS, 0)?;
         let disks = (bottleneck == Bottleneck::Disk).then(|| SlowDisks::prepare(root, members.ids()));
         let disks = disks.transpose().map_err(|why| Failure::new(Exit::Error, why))?;
         for id in members.ids() {
             let environment: Vec<_> = disks.iter().flat_map(|disks| disks.environment(id)).collect();
-            members.get_mut(id).start(&environment)?;
+            members.get_mut(id).start(&[], &environment)?;
         }
         Ok(Self { members, relay, disks })
     }
@@ -65,7 +56,7 @@ impl NarrowCluster {
 
     /// Fails if a member has exited.
     pub fn check(&mut self) -> Result<(), Failure> {
-        self.members.unexpected_exit().map_or(Ok(()), |ended| Err(Failure::new(Exit::Error, ended)))
+        Ok(self.members.check()?)
     }
 
     /// The highest round that a member has promised. Each election raises it.

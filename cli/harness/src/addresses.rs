@@ -1,0 +1,57 @@
+//! The addresses of members, and the configuration file that lists them.
+
+use crate::error::LaunchError;
+use std::{
+    hash::{BuildHasher, RandomState},
+    net::{Ipv4Addr, SocketAddr, TcpListener},
+};
+
+/// The addresses of one member, named as in the configuration file.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Addresses {
+    pub peer: SocketAddr,
+    pub client: SocketAddr,
+    pub http: SocketAddr,
+    pub etcd: SocketAddr,
+}
+
+impl Addresses {
+    /// Fixed ports on a host that the member has for itself, such as one from [`own_address`].
+    pub fn on(host: Ipv4Addr) -> Self {
+        let [peer, client, http, etcd] = [7100, 7200, 7300, 7400].map(|port| (host, port).into());
+        Self { peer, client, http, etcd }
+    }
+
+    /// Free ports on 127.0.0.1, which is the only loopback address on some systems.
+    pub fn free(members: u8) -> Result<Vec<Self>, LaunchError> {
+        // All ports stay bound until the end, so that none is returned twice.
+        let mut listeners = Vec::new();
+        let mut next = || {
+            let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+            let address = listener.local_addr();
+            listeners.push(listener);
+            address
+        };
+        let all = (0..members).map(|_| Ok(Self { peer: next()?, client: next()?, http: next()?, etcd: next()? }));
+        all.collect::<std::io::Result<_>>().map_err(|error| LaunchError::cannot("find a free port", error))
+    }
+
+    /// The table `[[member]]` of a configuration file.
+    pub fn table(&self, id: u8) -> String {
+        let Self { peer, client, http, etcd } = self;
+        format!(
+            "\n[[member]]\nid = {id}\npeer = \"{peer}\"\nclient = \"{client}\"\nhttp = \"{http}\"\netcd = \"{etcd}\"\n"
+        )
+    }
+}
+
+/// The text of a configuration file: the settings, then the members with ids from 0 on.
+pub fn configuration(settings: &str, members: &[Addresses]) -> String {
+    (0..).zip(members).fold(settings.to_owned(), |text, (id, member)| text + &member.table(id))
+}
+
+/// A random loopback address, so that simultaneous clusters share no port. On Linux, all of 127.0.0.0/8 is local.
+pub fn own_address() -> Ipv4Addr {
+    let [a, b, c, ..] = RandomState::new().hash_one(()).to_le_bytes().map(|byte| byte.clamp(1, 254));
+    Ipv4Addr::new(127, a, b, c)
+}

@@ -1,0 +1,118 @@
+//! All members of a cluster, with their files in one directory.
+
+use crate::{
+    addresses::{Addresses, configuration},
+    error::LaunchError,
+    member::Member,
+};
+use iosdb_core::{message::Role, time::Span};
+use iosdb_net::clock::Clock;
+use std::{
+    fs,
+    net::SocketAddr,
+    ops::Range,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Dropping it kills the members and leaves their files: `ios.toml`, and `n0` and `n0.log` for the first member.
+#[derive(Debug)]
+pub struct LocalCluster {
+    program: PathBuf,
+    root: PathBuf,
+    members: Vec<Member>,
+}
+
+impl LocalCluster {
+    /// A cluster without members. `program` is the path of `ios`, and `root` an existing directory.
+    pub fn new(program: &Path, root: &Path) -> Self {
+        Self { program: program.to_owned(), root: root.to_owned(), members: Vec::new() }
+    }
+
+    /// Writes a configuration file that begins with `settings`, and formats the data directories.
+    pub fn prepare(program: &Path, root: &Path, settings: &str, members: &[Addresses]) -> Result<Self, LaunchError> {
+        let mut cluster = Self::new(program, root);
+        let written = fs::write(cluster.config(), configuration(settings, members));
+        written.map_err(|error| LaunchError::cannot(format_args!("write {}", cluster.config().display()), error))?;
+        members.iter().try_for_each(|member| cluster.add(member.client).format())?;
+        Ok(cluster)
+    }
+
+    /// Adds a member with the next id. This touches no file and starts no process.
+    pub fn add(&mut self, client: SocketAddr) -> &mut Member {
+        let id = self.ids().end;
+        self.members.push(Member::new(&self.program, &self.root, id, client));
+        self.get_mut(id)
+    }
+
+    /// Starts all members, without waiting for them.
+    pub fn start(&mut self) -> Result<(), LaunchError> {
+        self.members.iter_mut().try_for_each(|member| member.start(&[], &[]))
+    }
+
+    /// Stops all members gracefully. Fails if one has ended in another way.
+    pub fn stop(mut self) -> Result<(), LaunchError> {
+        self.members.iter_mut().try_for_each(|member| match member.stop() {
+            Some(status) if !status.success() => Err(member.exit_error(status)),
+            _ => Ok(()),
+        })
+    }
+
+    /// Fails if a member has ended, and nobody has taken its exit status.
+    pub fn check(&mut self) -> Result<(), LaunchError> {
+        self.members.iter_mut().try_for_each(Member::check)
+    }
+
+    /// If several members claim to lead, the one with the highest view.
+    pub fn leader(&self) -> Option<u8> {
+        let leading = self.members.iter().filter_map(Member::status).filter(|status| status.role == Role::Leader);
+        leading.max_by_key(|status| status.view).map(|status| status.node.0)
+    }
+
+    /// Waits for a leader, and returns its id. Fails early if a member ends.
+    pub fn await_leader(&mut self, timeout: Span) -> Result<u8, LaunchError> {
+        let mut clock = Clock::default();
+        let deadline = clock.now() + timeout;
+        while clock.now() < deadline {
+            self.check()?;
+            if let Some(leader) = self.leader() {
+                return Ok(leader);
+            }
+            #[expect(clippy::disallowed_methods, reason = "other processes can only be polled")]
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        Err(LaunchError(format!("the local cluster has no leader after {timeout}")))
+    }
+
+    pub fn root(&self) -> &Path {
+        &self.root
+    }
+
+    /// The path of the configuration file.
+    pub fn config(&self) -> PathBuf {
+        self.root.join("ios.toml")
+    }
+
+    /// The client addresses of all members.
+    pub fn endpoints(&self) -> Vec<String> {
+        self.members.iter().map(|member| member.client.to_string()).collect()
+    }
+
+    pub fn ids(&self) -> Range<u8> {
+        0..self.members.len() as u8
+    }
+
+    pub fn members(&self) -> &[Member] {
+        &self.members
+    }
+
+    pub fn get(&self, id: u8) -> &Member {
+        &self.members[usize::from(id)]
+    }
+
+    pub fn get_mut(&mut self, id: u8) -> &mut Member {
+        &mut self.members[usize::from(id)]
+    }
+}

@@ -1,0 +1,30 @@
+//! Starts clusters of Ios on this machine, one process for each member.
+//!
+//! `ios dev`, `ios bench`, `ios-chaos` and the tests all use it.
+//!
+//! ```no_run
+//! use iosdb_core::time::Span;
+//! use iosdb_harness::{Addresses, LocalCluster};
+//!
+//! let addresses = Addresses::free(3)?;
+//! let mut cluster = LocalCluster::prepare("ios".as_ref(), "cluster".as_ref(), "", &addresses)?;
+//! cluster.start()?;
+//! let leader = cluster.await_leader(Span::secs(20))?;
+//! cluster.get_mut(leader).kill();
+//! cluster.await_leader(Span::secs(20))?;
+//! cluster.stop()?;
+//! # Ok::<(), iosdb_harness::LaunchError>(())
+//! ```
+//!
+//! A member stops when its parent ends, even by a crash: its standard input is a pipe from the parent, and `ios serve
+//! --until-eof` stops when that closes.
+
+mod addresses;
+mod cluster;
+mod error;
+mod member;
+
+pub use addresses::{Addresses, configuration, own_address};
+pub use cluster::LocalCluster;
+pub use error::LaunchError;
+pub use member::{Member, describe_exit};

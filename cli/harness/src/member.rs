@@ -1,0 +1,154 @@
+//! One member: its files and its process.
+
+use crate::error::LaunchError;
+use iosdb_client::ask_status;
+use iosdb_core::{message::Status, time::Span};
+use rustix::process::{Pid, Signal, kill_process};
+use std::{
+    ffi::OsString,
+    fs::{self, File},
+    net::SocketAddr,
+    os::unix::process::{CommandExt, ExitStatusExt},
+    path::{Path, PathBuf},
+    process::{Child, Command, ExitStatus, Stdio},
+};
+
+const STATUS_TIMEOUT: Span = Span::millis(500);
+/// These variables set the addresses of a single member. Inherited by several members, they would collide.
+const ADDRESS_VARIABLES: [&str; 5] = ["IOS_LISTEN_PEER", "IOS_LISTEN_CLIENT", "IOS_HTTP", "IOS_ETCD", "IOS_METRICS"];
+
+/// Dropping it kills the process. Changes of the paths count from the next start.
+#[derive(Debug)]
+pub struct Member {
+    pub id: u8,
+    pub client: SocketAddr,
+    pub config: PathBuf,
+    pub data: PathBuf,
+    /// The log of every start is appended to this file.
+    pub log_file: PathBuf,
+    program: PathBuf,
+    child: Option<Child>,
+    /// The length of the log file in bytes at the last start.
+    log_offset: usize,
+}
+
+impl Member {
+    pub(crate) fn new(program: &Path, root: &Path, id: u8, client: SocketAddr) -> Self {
+        let [config, data, log_file] =
+            ["ios.toml", &format!("n{id}"), &format!("n{id}.log")].map(|name| root.join(name));
+        Self { id, client, config, data, log_file, program: program.to_owned(), child: None, log_offset: 0 }
+    }
+
+    fn command(&self, name: &str) -> Command {
+        let mut command = Command::new(&self.program);
+        command.args([name, "--id", &self.id.to_string()]);
+        command.arg("--config").arg(&self.config).arg("--data").arg(&self.data);
+        ADDRESS_VARIABLES.into_iter().for_each(|name| _ = command.env_remove(name));
+        command
+    }
+
+    /// Formats the data directory for a new cluster.
+    pub fn format(&self) -> Result<(), LaunchError> {
+        let failed = |cause: &str| LaunchError::cannot(format_args!("format {}", self.data.display()), cause);
+        let output = self.command("init").output().map_err(|error| failed(&error.to_string()))?;
+        if output.status.success() { Ok(()) } else { Err(failed(String::from_utf8_lossy(&output.stderr).trim())) }
+    }
+
+    /// The command `ios serve` of this member, for callers that change it before [`Member::spawn`].
+    pub fn serve_command(&self) -> Command {
+        let mut command = self.command("serve");
+        command.arg("--until-eof");
+        command
+    }
+
+    /// Starts the member with further options and variables. Signals of the terminal, such as Ctrl-C, do not reach it.
+    pub fn start(&mut self, options: &[&str], environment: &[(&str, OsString)]) -> Result<(), LaunchError> {
+        let mut command = self.serve_command();
+        self.spawn(command.args(["--log", "info"]).args(options).envs(environment.iter().cloned()).process_group(0))
+    }
+
+    /// Starts `command` as the process of this member. Panics if the member runs already.
+    pub fn spawn(&mut self, command: &mut Command) -> Result<(), LaunchError> {
+        assert!(self.child.is_none(), "n{} runs already", self.id);
+        let log = File::options().create(true).append(true).open(&self.log_file);
+        let log = log.map_err(|error| LaunchError::cannot(format_args!("write {}", self.log_file.display()), error))?;
+        self.log_offset = log.metadata().map_or(0, |file| file.len() as usize);
+        let child = command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log).spawn();
+        self.child = Some(child.map_err(|error| LaunchError::cannot(format_args!("start n{}", self.id), error))?);
+        Ok(())
+    }
+
+    /// `None` before the start, and after the exit status was taken.
+    pub fn pid(&self) -> Option<Pid> {
+        self.child.as_ref().map(Pid::from_child)
+    }
+
+    pub fn signal(&self, signal: Signal) -> Result<(), LaunchError> {
+        let pid = self.pid().ok_or_else(|| LaunchError(format!("n{} does not run", self.id)))?;
+        kill_process(pid, signal).map_err(|error| LaunchError::cannot(format_args!("signal n{}", self.id), error))
+    }
+
+    /// Takes the exit status if the process has ended. Then the member can be started again.
+    pub fn exit_status(&mut self) -> Option<ExitStatus> {
+        let status = self.child.as_mut()?.try_wait().ok()??;
+        self.child = None;
+        Some(status)
+    }
+
+    /// Fails if the process has ended, and its exit status was not taken.
+    pub(crate) fn check(&mut self) -> Result<(), LaunchError> {
+        let status = self.child.as_mut().and_then(|child| child.try_wait().ok()?);
+        status.map_or(Ok(()), |status| Err(self.exit_error(status)))
+    }
+
+    pub(crate) fn exit_error(&self, status: ExitStatus) -> LaunchError {
+        LaunchError(format!("n{} has ended ({}): {}", self.id, describe_exit(status), self.last_log_line()))
+    }
+
+    /// Stops the process gracefully and waits for it. `None` if it does not run.
+    pub fn stop(&mut self) -> Option<ExitStatus> {
+        // Waiting closes its standard input.
+        self.child.take()?.wait().ok()
+    }
+
+    /// Kills the process and waits for it. `None` if it does not run.
+    pub fn kill(&mut self) -> Option<ExitStatus> {
+        self.child.as_mut()?.kill().ok()?;
+        self.stop()
+    }
+
+    /// `None` if the member does not run or does not answer.
+    pub fn status(&self) -> Option<Status> {
+        self.child.as_ref()?;
+        ask_status(self.client, STATUS_TIMEOUT).ok()
+    }
+
+    /// The log since the last start.
+    pub fn log(&self) -> String {
+        let whole = fs::read(&self.log_file).unwrap_or_default();
+        String::from_utf8_lossy(whole.get(self.log_offset..).unwrap_or_default()).into_owned()
+    }
+
+    /// The error with which the member has ended, without the advice below it, or else the last line of its log.
+    pub fn last_log_line(&self) -> String {
+        let log = self.log();
+        let error = log.lines().rfind(|line| line.starts_with("ios: "));
+        error.or(log.lines().last()).unwrap_or("nothing in its log").to_owned()
+    }
+}
+
+impl Drop for Member {
+    fn drop(&mut self) {
+        // A paused process would not notice the end of its input.
+        self.kill();
+    }
+}
+
+/// The exit code or signal of a process, as text.
+pub fn describe_exit(status: ExitStatus) -> String {
+    match (status.code(), status.signal()) {
+        (Some(code), _) => format!("exit code {code}"),
+        (None, Some(signal)) => format!("signal {signal}"),
+        (None, None) => "unknown reason".to_owned(),
+    }
+}
