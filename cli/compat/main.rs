@@ -20,6 +20,8 @@ mod http_clients;
 mod mounts;
 mod ownership;
 mod prometheus;
+mod prototype_walkthrough;
+mod readme;
 mod system_calls;
 mod tls;
 mod tools;

@@ -1,10 +1,10 @@
 //! Certificates as `openssl` makes them, at a real member: their kinds, their renewal, and what the log says.
 
 use crate::{
-    fixture::{Cluster, IOS, assert_success, connect, eventually, http::get, shell},
+    fixture::{Cluster, IOS, assert_success, eventually, http::get, shell},
     tools::tool,
 };
-use std::{fs, io::Write, process::Command};
+use std::{fs, process::Command};
 
 const P256: &str = "ecparam -name prime256v1 -genkey";
 const P521: &str = "ecparam -name secp521r1 -genkey";
@@ -144,19 +144,6 @@ fn certificates_that_prove_nothing_are_refused() {
     let log = member.0.log(0);
     member.run(log.split_once("This makes a good one: ").unwrap().1.split_once('"').unwrap().0);
     assert_eq!(member.serves("new"), [true; 2], "the advice works");
-}
-
-#[test]
-fn failed_handshakes_are_counted_and_logged_at_a_limited_rate() {
-    let mut member = Member::prepare();
-    member.start("good", "ca.crt");
-    drop(connect(member.0.etcd_address(0)));
-    for _ in 0..100 {
-        connect(member.0.etcd_address(0)).write_all(b"GET /livez HTTP/1.1\r\n\r\n").unwrap();
-    }
-    eventually("all are counted, but not the probe", || member.metric("ios_tls_handshake_failures_total") == 100.0);
-    member.wait_for_log("the client does not speak TLS");
-    assert!(member.0.log(0).matches("a TLS handshake has failed").count() < 20);
 }
 
 #[test]

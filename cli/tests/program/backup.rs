@@ -366,11 +366,12 @@ fn names(directory: &Path) -> Vec<String> {
 
 /// Runs a line in the cluster's directory, and returns its output and exit code.
 fn shell(cluster: &Cluster, line: &str) -> (String, i32) {
-    let mut shell = Command::new("bash");
+    let mut shell = Command::new("sh");
     clean(&mut shell);
     shell.env("IOS_CONFIG", cluster.config()).env("IOS_TIMEOUT", "20s").current_dir(cluster.root.path());
-    let (output, errors, exit) =
-        said(shell.args(["-eo", "pipefail", "-c", &line.replace("IOS", IOS)]).output().unwrap());
+    // A failure within a pipeline counts too, and `sh` may lack `pipefail`.
+    let script = format!("IOS() {{ '{IOS}' \"$@\" || ! touch failed; }}; rm -f failed\n{line}\ntest ! -e failed");
+    let (output, errors, exit) = said(shell.args(["-ec", &script]).output().unwrap());
     (output + &errors, exit)
 }
 
@@ -463,7 +464,7 @@ fn the_page_about_backups_is_real() {
     old.leader();
     let root = tempfile::tempdir().unwrap();
     let run = |cluster: &Cluster, command: &str| {
-        let mut shell = Command::new("bash");
+        let mut shell = Command::new("sh");
         clean(&mut shell);
         let path = format!("{}:{}", Path::new(IOS).parent().unwrap().display(), std::env::var("PATH").unwrap());
         shell.env("PATH", path).env("IOS_CONFIG", cluster.config()).env("IOS_TIMEOUT", "20s");

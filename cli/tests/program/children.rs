@@ -2,7 +2,7 @@
 
 use crate::{
     claims::{Running, command, one_member, outcome, wait_for_lines},
-    fixture::{Cluster, IOS, assert_success, clean, eventually},
+    fixture::{Cluster, IOS, assert_success, clean, eventually, setsid},
 };
 use rustix::process::{Pid, Signal, kill_process};
 use std::{
@@ -15,7 +15,8 @@ use std::{
 
 /// Starts four jobs that ignore SIGTERM and leave the process group. Each appends its process id to `pids`.
 const ESCAPING: &str = r#"job='trap "" TERM; echo $$ >> pids; exec sleep 60'
-    timeout 60 sh -c "$job" & setsid sh -c "$job" & (setsid sh -c "$job" &); bash -mc 'sh -c "$0"; :' "$job" &
+    timeout 60 sh -c "$job" & "$setsid" sh -c "$job" & ("$setsid" sh -c "$job" &)
+    timeout 60 sh -c 'sh -c "$0"; :' "$job" &
     until [ "$(cat pids 2> /dev/null | wc -l)" -ge 4 ]; do sleep 0.02; done"#;
 
 /// Waits for `count` process ids in the file `pids`.
@@ -41,7 +42,7 @@ fn child_of(parent: Pid) -> Pid {
 /// Lets `fault` happen to the holder of a lock, and checks that the next holder finds none of its jobs.
 fn no_job_meets_the_next_holder(fault: impl FnOnce(&mut Cluster, &Running)) -> (Cluster, Running) {
     let (mut cluster, _) = one_member();
-    let script = format!("{ESCAPING}; until [ -e end ]; do sleep 0.02; done");
+    let script = format!("setsid='{}'; {ESCAPING}; until [ -e end ]; do sleep 0.02; done", setsid());
     let holder = Running::start(&cluster, &["lock", "job", "--ttl", "3s", "--", "sh", "-c", &script]);
     wait_for_pids(&cluster, 4);
     let check = "for pid in $(cat pids); do kill -9 $pid && exit 1; done; exit 0";
@@ -92,7 +93,7 @@ fn descendants_end_when_the_guard_is_killed() {
 fn the_command_ends_when_holder_and_guard_are_killed_together() {
     let (cluster, _) = one_member();
     let holder =
-        Running::start(&cluster, &["lock", "job", "--", "setsid", "sh", "-c", "echo $$ > pids; exec sleep 60"]);
+        Running::start(&cluster, &["lock", "job", "--", setsid(), "sh", "-c", "echo $$ > pids; exec sleep 60"]);
     let job = wait_for_pids(&cluster, 1)[0];
     holder.signal(Signal::STOP);
     kill_process(child_of(holder.pid()), Signal::KILL).unwrap();
@@ -223,7 +224,7 @@ fn a_command_gets_the_standard_input_and_no_descriptor_of_the_guard() {
 #[test]
 fn a_filter_of_the_output_finishes_after_the_command_has_ended() {
     let (cluster, _) = one_member();
-    let script = "exec > >(read line; sleep 0.1; echo $line > log); echo last";
-    assert_eq!(outcome(&cluster, &["lock", "job", "--", "bash", "-c", script]), (0, String::new()));
+    let script = "mkfifo pipe; (read line; sleep 0.1; echo $line > log) < pipe & exec > pipe; echo last";
+    assert_eq!(outcome(&cluster, &["lock", "job", "--", "sh", "-c", script]), (0, String::new()));
     assert_eq!(fs::read_to_string(cluster.root.path().join("log")).unwrap(), "last\n");
 }

@@ -1,110 +1,16 @@
 //! `ios dev`: its cluster works, and it deletes temporary data only when no member needs it.
 
-use crate::fixture::{IOS, assert_success, clean, eventually, shell};
-use rustix::process::{Pid, Signal, kill_process};
+use crate::fixture::{
+    IOS, assert_success, clean,
+    dev::{Dev, HTTP_PORT_OFFSET, dev},
+    eventually, shell,
+};
+use rustix::process::{Signal, kill_process};
 use std::{
     fs,
-    io::Read,
     net::{Ipv4Addr, TcpListener},
-    path::PathBuf,
-    process::{Child, Command, Stdio},
-    sync::atomic::{AtomicU16, Ordering},
+    process::Command,
 };
-
-/// From the client port of a member of `ios dev` to its HTTP port.
-const HTTP_PORT_OFFSET: u16 = 4265;
-
-/// A process of `ios dev`, and its output so far.
-pub struct Dev {
-    child: Child,
-    pub port: u16,
-    said: String,
-}
-
-impl Dev {
-    /// Starts three members and waits until one leads.
-    pub fn start(arguments: &[&str]) -> Self {
-        let port = free_ports();
-        let mut command = dev(port);
-        let mut child = command.args(arguments).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        let stdout = child.stdout.as_mut().unwrap();
-        let mut said = String::new();
-        while !said.contains("ready:") {
-            let mut bytes = [0; 4096];
-            let read = stdout.read(&mut bytes).unwrap();
-            assert!(read > 0, "dev ended: {said}");
-            said.push_str(str::from_utf8(&bytes[..read]).unwrap());
-        }
-        Self { child, port, said }
-    }
-
-    /// The printed commands that begin with `begin` after the program.
-    fn commands(&self, begin: &str) -> Vec<&str> {
-        let commands = self.said.lines().map(str::trim).filter(|line| line.starts_with(IOS));
-        commands.filter(|line| line[IOS.len()..].trim_start().starts_with(begin)).collect()
-    }
-
-    pub fn pid(&self, id: u8) -> Pid {
-        let line = self.said.lines().find(|line| line.starts_with(&format!("  n{id} "))).unwrap();
-        Pid::from_raw(line.rsplit_once("pid ").unwrap().1.parse().unwrap()).unwrap()
-    }
-
-    pub fn http_port(&self, id: u16) -> u16 {
-        self.port + HTTP_PORT_OFFSET + id
-    }
-
-    pub fn root(&self) -> PathBuf {
-        let config = self
-            .said
-            .lines()
-            .find_map(|line| line.strip_prefix("state of the members:  ios status --config "))
-            .unwrap();
-        PathBuf::from(config).parent().unwrap().to_owned()
-    }
-
-    /// Stops it as Ctrl-C does, and returns its standard error.
-    pub fn stop(self) -> String {
-        self.stop_by(Signal::INT)
-    }
-
-    fn stop_by(mut self, signal: Signal) -> String {
-        kill_process(Pid::from_child(&self.child), signal).unwrap();
-        let mut said = String::new();
-        self.child.stderr.take().unwrap().read_to_string(&mut said).unwrap();
-        assert_eq!(self.child.wait().unwrap().code(), Some(0), "{said}");
-        said
-    }
-}
-
-impl Drop for Dev {
-    fn drop(&mut self) {
-        // After a failed test, the members would go on without it.
-        if let Ok(None) = self.child.try_wait() {
-            let _ = kill_process(Pid::from_child(&self.child), Signal::INT);
-            let _ = self.child.wait();
-        }
-    }
-}
-
-fn dev(port: u16) -> Command {
-    let mut command = Command::new(IOS);
-    clean(&mut command);
-    command.args(["dev", "--base-port", &port.to_string()]);
-    command
-}
-
-/// The first of 23 free ports in a row for clients, peers and clients of etcd, with free HTTP ports above them. Each
-/// call returns others, because those of a cluster that is starting are still free.
-fn free_ports() -> u16 {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    loop {
-        let from = 21_000 + (std::process::id() % 300) as u16 * 100 + NEXT.fetch_add(23, Ordering::Relaxed);
-        let mut ports = (from..from + 23).chain(from + HTTP_PORT_OFFSET..from + HTTP_PORT_OFFSET + 3);
-        if ports.all(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok()) {
-            return from;
-        }
-    }
-}
 
 #[test]
 fn a_terminal_that_hangs_up_leaves_no_temporary_data() {

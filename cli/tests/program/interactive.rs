@@ -1,6 +1,6 @@
 //! The interactive client in a pipe and on a terminal, and single commands with their exit codes.
 
-use crate::fixture::{Cluster, IOS, TIMEOUT, assert_success, clean, eventually};
+use crate::fixture::{Cluster, IOS, TIMEOUT, assert_success, clean, eventually, setsid};
 use rustix::{
     process::{Pid, Signal, kill_process},
     pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt},
@@ -275,7 +275,7 @@ impl Terminal {
             File::options().read(true).write(true).open(path).unwrap()
         };
         // With a controlling terminal, Ctrl-C sends a signal.
-        let mut session = Command::new("setsid");
+        let mut session = Command::new(setsid());
         session.arg("--ctty").arg(command.get_program()).args(command.get_args());
         for (name, value) in command.get_envs() {
             match value {

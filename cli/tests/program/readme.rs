@@ -1,17 +1,14 @@
-//! Runs the README, `docs/operations.md` and `docs/store.md` as they are written: their clusters, transcripts and Rust
-//! code.
+//! Runs the Rust code of the README, and the commands of `docs/operations.md` and `docs/store.md`, as they are written.
 
 use crate::{
-    dev::Dev,
     fixture::{
         Cluster, IOS, assert_success, clean, eventually, own_address,
-        pages::{lines, transcript},
+        pages::{lines, script, transcript},
     },
     register::register,
 };
 use std::{
     fs,
-    os::unix::fs::symlink,
     path::Path,
     process::{Child, Command, Stdio},
 };
@@ -20,12 +17,6 @@ const README: &str = include_str!("../../../README.md");
 const OPERATIONS: &str = include_str!("../../../docs/operations.md");
 const STORE: &str = include_str!("../../../docs/store.md");
 
-/// A shell script with these commands, and what it prints.
-fn script(steps: &[(String, String)]) -> (String, String) {
-    let script = steps.iter().map(|(command, _)| format!("{command}\necho '-- next --'\n")).collect();
-    (script, steps.iter().map(|(_, answer)| format!("{answer}-- next --\n")).collect())
-}
-
 fn ios(directory: &Path, arguments: &str) -> Command {
     let mut command = Command::new(IOS);
     clean(&mut command);
@@ -33,35 +24,14 @@ fn ios(directory: &Path, arguments: &str) -> Command {
     command
 }
 
-/// Runs the transcript with the process id and ports of this test's cluster in place of those in the README.
 #[test]
-fn the_transcript_of_the_readme_is_real() {
-    let start = lines(README, "sh").into_iter().find_map(|line| line.strip_prefix("cargo run --release -- dev "));
-    let dev = Dev::start(&start.expect("the README starts a cluster").split_whitespace().collect::<Vec<_>>());
-    let root = tempfile::tempdir().unwrap();
-    fs::create_dir_all(root.path().join("target/release")).unwrap();
-    symlink(IOS, root.path().join("target/release/ios")).unwrap();
-
-    let steps = transcript(README);
-    assert!(steps.iter().any(|(command, _)| command.starts_with("kill -9 4711 ")), "a member is killed");
-    let (script, expected) = script(&steps);
-    let script = script.replace("4711", &dev.pid(0).as_raw_nonzero().to_string());
-    let script = script.replace("127.0.0.1:12346", &format!("127.0.0.1:{}", dev.http_port(1)));
-
-    let mut shell = Command::new("bash");
-    clean(&mut shell);
-    let endpoints: Vec<String> = (0..3).map(|id| format!("127.0.0.1:{}", dev.port + id)).collect();
-    shell.env("IOS_ENDPOINTS", endpoints.join(",")).env("IOS_TIMEOUT", "20s");
-    let output = shell.args(["-c", &script]).current_dir(root.path()).output().unwrap();
-    let (said, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    assert_eq!(said, expected, "{errors}");
-
+fn rust_example_of_the_readme_runs() {
+    let cluster = Cluster::start(3, "");
+    cluster.leader();
+    let endpoints = cluster.client_addresses();
     let example = lines(README, "rust").join("\n");
     assert!(include_str!("register.rs").ends_with(&format!("\n{example}\n")), "register.rs has the README's example");
     assert!(register(&[&endpoints[1]], "name", "a").unwrap() && !register(&[&endpoints[2]], "name", "b").unwrap());
-    let data = dev.root();
-    dev.stop();
-    fs::remove_dir_all(data).unwrap();
 }
 
 #[test]
@@ -69,7 +39,7 @@ fn the_transcripts_of_the_store_page_are_real() {
     let cluster = Cluster::start(1, "");
     cluster.leader();
     let (script, expected) = script(&transcript(STORE));
-    let mut shell = Command::new("bash");
+    let mut shell = Command::new("sh");
     clean(&mut shell);
     let path = Path::new(IOS).parent().unwrap().display().to_string();
     shell.env("PATH", format!("{path}:{}", std::env::var("PATH").unwrap())).env("IOS_CONFIG", cluster.config());

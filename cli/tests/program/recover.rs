@@ -12,7 +12,7 @@ const PAGE: &str = include_str!("../../../docs/recovery.md");
 
 /// Runs a line in a shell, and returns what it prints and its exit code.
 fn run(cluster: &Cluster, line: &str) -> (String, i32) {
-    let mut shell = Command::new("bash");
+    let mut shell = Command::new("sh");
     clean(&mut shell);
     let output = shell.args(["-c", &format!("exec 2>&1\n{line}")]).current_dir(cluster.root.path()).output().unwrap();
     (String::from_utf8(output.stdout).unwrap(), output.status.code().unwrap())

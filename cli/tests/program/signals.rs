@@ -2,14 +2,14 @@
 
 use crate::{
     claims::{Running, command, one_member, wait_for_lines},
-    fixture::{Cluster, clean, eventually, ignores},
+    fixture::{Cluster, clean, eventually, ignores, setsid},
 };
 use rustix::process::{Pid, Signal};
 use std::process::{Command, Stdio};
 
 /// Starts `ios` without a terminal, and with the signals of this list ignored.
 fn start_ignoring(cluster: &Cluster, signals: &str, arguments: &[&str]) -> Running {
-    let (ios, mut wrapper) = (command(cluster, arguments), Command::new("setsid"));
+    let (ios, mut wrapper) = (command(cluster, arguments), Command::new(setsid()));
     clean(&mut wrapper);
     wrapper.args(["env", &format!("--ignore-signal={signals}")]).arg(ios.get_program()).args(ios.get_args());
     Running::spawn(wrapper.current_dir(cluster.root.path()).stdout(Stdio::null()))

@@ -1,13 +1,12 @@
 //! The commands of `docs/prototype.md`: a shell runs them in order, and each prints the output on the page.
 
-use crate::fixture::{IOS, clean, own_address};
-use std::{
-    fs,
-    path::Path,
-    process::{Command, Stdio},
+use crate::{
+    fixture::{IOS, clean, own_address},
+    tools::tool,
 };
+use std::{fs, path::Path, process::Stdio};
 
-const PAGE: &str = include_str!("../../../docs/prototype.md");
+const PAGE: &str = include_str!("../../docs/prototype.md");
 /// The shell prints this line after the output of each command.
 const MARK: &str = "-- next --";
 
@@ -45,7 +44,8 @@ fn every_step_says_what_the_page_shows() {
         script.push_str(&format!("{command}\necho '{MARK}'\n"));
     }
 
-    let mut shell = Command::new("bash");
+    tool("curl");
+    let mut shell = tool("bash");
     clean(&mut shell);
     let folder = Path::new(IOS).parent().unwrap().display().to_string();
     let path = std::env::var("PATH").unwrap_or_default();

@@ -1,0 +1,42 @@
+//! Runs the README's transcript as it is written.
+
+use crate::{
+    fixture::{
+        IOS, clean,
+        dev::Dev,
+        pages::{lines, script, transcript},
+    },
+    tools::tool,
+};
+use std::{fs, os::unix::fs::symlink, process::Command};
+
+const README: &str = include_str!("../../README.md");
+
+/// Runs the transcript with the process id and ports of this test's cluster in place of those in the README.
+#[test]
+fn the_transcript_of_the_readme_is_real() {
+    tool("curl");
+    let start = lines(README, "sh").into_iter().find_map(|line| line.strip_prefix("cargo run --release -- dev "));
+    let dev = Dev::start(&start.expect("the README starts a cluster").split_whitespace().collect::<Vec<_>>());
+    let root = tempfile::tempdir().unwrap();
+    fs::create_dir_all(root.path().join("target/release")).unwrap();
+    symlink(IOS, root.path().join("target/release/ios")).unwrap();
+
+    let steps = transcript(README);
+    assert!(steps.iter().any(|(command, _)| command.starts_with("kill -9 4711 ")), "a member is killed");
+    let (script, expected) = script(&steps);
+    let script = script.replace("4711", &dev.pid(0).as_raw_nonzero().to_string());
+    let script = script.replace("127.0.0.1:12346", &format!("127.0.0.1:{}", dev.http_port(1)));
+
+    let mut shell = Command::new("sh");
+    clean(&mut shell);
+    let endpoints: Vec<String> = (0..3).map(|id| format!("127.0.0.1:{}", dev.port + id)).collect();
+    shell.env("IOS_ENDPOINTS", endpoints.join(",")).env("IOS_TIMEOUT", "20s");
+    let output = shell.args(["-c", &script]).current_dir(root.path()).output().unwrap();
+    let (said, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    assert_eq!(said, expected, "{errors}");
+
+    let data = dev.root();
+    dev.stop();
+    fs::remove_dir_all(data).unwrap();
+}
