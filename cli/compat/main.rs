@@ -11,6 +11,7 @@
 #[path = "../tests/fixture/mod.rs"]
 mod fixture;
 
+mod client_port;
 mod differential;
 mod etcd_clients;
 mod etcd_import;

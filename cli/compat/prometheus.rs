@@ -1,13 +1,41 @@
 //! The metrics of a real member and the alert rules, as Prometheus reads them.
 
 use crate::{
-    fixture::{Cluster, assert_success, http::get, pages::alert_of},
+    fixture::{Cluster, Process, assert_success, http::get, own_address, pages::alert_of},
     tools::tool,
 };
 use serde_json::json;
-use std::fs::{self, File};
+use std::{
+    fs::{self, File},
+    net::SocketAddr,
+    path::Path,
+};
 
 const RULES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/alerts.yml");
+
+/// A running Prometheus that scrapes once per second. Dropping it kills it.
+pub struct Prometheus {
+    address: SocketAddr,
+    _process: Process,
+}
+
+impl Prometheus {
+    /// `jobs` is the list `scrape_configs` in YAML.
+    pub fn start(directory: &Path, jobs: &str) -> Self {
+        let config = format!("global: {{scrape_interval: 1s}}\nscrape_configs:\n{jobs}");
+        fs::write(directory.join("prometheus.yml"), config).unwrap();
+        let address = SocketAddr::from((own_address(), 9090));
+        let mut command = tool("prometheus");
+        command.args(["--config.file=prometheus.yml", "--storage.tsdb.path=series", "--log.level=error"]);
+        command.arg(format!("--web.listen-address={address}")).current_dir(directory);
+        Self { address, _process: Process::start(&mut command) }
+    }
+
+    /// The result as JSON, or an error while Prometheus starts.
+    pub fn query(&self, expression: &str) -> String {
+        get(self.address, &format!("/api/v1/query?query={expression}")).1
+    }
+}
 
 /// The samples of a page of metrics as series of the member `instance` that stay constant.
 fn constant_series(instance: u8, page: &str) -> Vec<(String, String)> {

@@ -9,11 +9,12 @@ use crate::{
     },
     tools::{faketime, tool},
 };
+use iosdb_client::ask_report;
+use iosdb_core::time::Span;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::{
     fs::{self, File},
-    net::TcpStream,
     process::{Child, Stdio},
 };
 
@@ -62,9 +63,9 @@ fn a_member_that_reads_its_state_is_alive_and_not_ready_and_takes_no_clients() {
     assert_eq!(get(http, "/livez"), (200, "ok\n".to_owned()));
     let (code, text) = get(http, "/readyz");
     assert!(code == 503 && text.contains("opening"), "{code} {text}");
-    assert!(TcpStream::connect(client).is_err(), "the client port is closed until the member can answer");
+    assert_eq!(ask_report(client, Span::secs(20)).unwrap_err().to_string(), "the member is still starting");
     eventually("it is ready", || get(http, "/readyz").0 == 200);
-    assert!(TcpStream::connect(client).is_ok());
+    ask_report(client, Span::secs(20)).unwrap();
     drop(member.0.stdin.take());
     assert_eq!(member.end().0, Some(0));
 }

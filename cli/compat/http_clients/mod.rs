@@ -1,14 +1,14 @@
 //! Stock clients of HTTP get the same answers with TLS as without it. With TLS, most of them choose HTTP/2.
 
 use crate::{
-    fixture::{Cluster, assert_success, certificates::write_certificates, eventually, http::get, own_address, shell},
+    fixture::{Cluster, assert_success, certificates::write_certificates, eventually, http::get},
+    prometheus::Prometheus,
     tools::tool,
 };
 use std::{
     collections::BTreeMap,
     fs,
     io::{BufRead, BufReader},
-    net::{SocketAddr, TcpStream},
     process::{Command, Stdio},
 };
 
@@ -161,21 +161,15 @@ fn check_clients(has_client_ca: bool) {
 /// Lets Prometheus scrape the member with and without TLS.
 fn check_prometheus(cluster: &Cluster, files: &[String]) {
     let tls = ["ca_file", "cert_file", "key_file"].iter().zip(files).map(|(key, file)| format!("{key}: '{file}'"));
-    let (tls, root) = (tls.collect::<Vec<_>>().join(", "), cluster.root.path().display());
+    let tls = tls.collect::<Vec<_>>().join(", ");
     let job = |scheme, target| {
         let targets = format!("static_configs: [targets: ['{target}']]");
         format!("- {{job_name: {scheme}, scheme: {scheme}, tls_config: {{{tls}}}, {targets}}}\n")
     };
     let jobs = job("http", cluster.http_address(0)) + &job("https", cluster.etcd_address(0));
-    fs::write(format!("{root}/jobs.yml"), format!("global: {{scrape_interval: 1s}}\nscrape_configs:\n{jobs}")).unwrap();
-    let address = SocketAddr::from((own_address(), 9090));
-    tool("prometheus");
-    let _prometheus = shell(&format!(
-        "prometheus --config.file {root}/jobs.yml --storage.tsdb.path {root}/series --web.listen-address {address}"
-    ));
-    eventually("Prometheus runs", || TcpStream::connect(address).is_ok());
+    let prometheus = Prometheus::start(cluster.root.path(), &jobs);
     eventually("Prometheus has the metrics of both", || {
-        let (_, found) = get(address, "/api/v1/query?query=ios_tls_certificate_expiry_timestamp_seconds");
+        let found = prometheus.query("ios_tls_certificate_expiry_timestamp_seconds");
         found.contains(r#""job":"http""#) && found.contains(r#""job":"https""#)
     });
 }
