@@ -89,7 +89,7 @@ fn look(page: &str) -> Seen {
     let folder = tempfile::tempdir().expect("a folder can be made");
     let file = folder.path().join("page.html");
     std::fs::write(&file, page).expect("the page can be written");
-    let mut said = String::new();
+    let mut printed = String::new();
     // On an overloaded machine the browser may fail to start or time out, and then prints nothing.
     for _ in 0..3 {
         let dom = dump(browser, &folder.path().join("profile"), &file);
@@ -97,9 +97,9 @@ fn look(page: &str) -> Seen {
             let (json, _) = rest.split_once("</pre>").expect("an element ends");
             return serde_json::from_str(json).unwrap_or_else(|error| panic!("{error}: {json}"));
         }
-        said = dom;
+        printed = dom;
     }
-    panic!("the page did not test itself: {}", &said[..said.len().min(2000)]);
+    panic!("the page did not test itself: {}", &printed[..printed.len().min(2000)]);
 }
 
 fn dump(browser: &str, profile: &Path, file: &Path) -> String {

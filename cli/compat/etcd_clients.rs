@@ -19,8 +19,8 @@ fn run(language: &'static str, greeting: &str, command: impl FnOnce(&Path, Strin
     let mut command = command(cluster.root.path(), program);
     clean(&mut command);
     let output = command.output().unwrap();
-    let (said, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    assert_eq!(said, format!("{greeting}\nnobody else deploys now\n"), "{errors}");
+    let (printed, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    assert_eq!(printed, format!("{greeting}\nnobody else deploys now\n"), "{errors}");
     assert_eq!(cluster.ios(&["get", "greeting"]), format!("{greeting}\n"));
 }
 

@@ -156,7 +156,7 @@ fn the_import_on_the_page_about_kubernetes_is_real() {
 }
 
 #[test]
-fn after_the_way_back_etcd_has_all_keys_and_leases_at_higher_revisions() {
+fn export_to_etcd_keeps_keys_and_leases_at_higher_revisions() {
     let (ios, address) = (cluster(), own_address());
     let etcd = Etcd::start(address, ios.root.path());
     for key in ["a-deleted", "changed", "same", "z-deleted"] {

@@ -22,14 +22,14 @@ pub fn directory() -> String {
     require(&mut python(&["-c", program])).trim().to_owned()
 }
 
-/// Runs the tests at `place` except for those in `left_out` and the known failures.
-fn check(suite: &str, left_out: &[&str], mut pytest: Command, place: &[&str]) {
+/// Runs the tests at `location` except for those in `left_out` and the known failures.
+fn check(suite: &str, left_out: &[&str], mut pytest: Command, location: &[&str]) {
     let known = EXCEPTIONS.lines().filter_map(|line| line.strip_prefix(suite)?.split_whitespace().next());
     let left_out: Vec<&str> = left_out.iter().copied().chain(known).collect();
-    pytest.args(["-k", &format!("not ({})", left_out.join(" or "))]).args(place);
+    pytest.args(["-k", &format!("not ({})", left_out.join(" or "))]).args(location);
     let Output { status, stdout, .. } = pytest.output().unwrap();
-    let said = String::from_utf8_lossy(&stdout);
-    assert!(status.success() && said.contains("passed"), "{said}");
+    let printed = String::from_utf8_lossy(&stdout);
+    assert!(status.success() && printed.contains("passed"), "{printed}");
 }
 
 const PYTEST: [&str; 7] = ["-m", "pytest", "-q", "-p", "no:cacheprovider", "-o", "addopts="];

@@ -30,7 +30,7 @@ pub fn etcdctl_at(endpoints: &str, arguments: &[&str]) -> Command {
 }
 
 /// Everything that a command prints.
-fn said(mut command: Command, input: &str) -> String {
+fn printed(mut command: Command, input: &str) -> String {
     let mut child = command.stdin(Stdio::piped()).spawn().unwrap();
     child.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
     let output = child.wait_with_output().unwrap();
@@ -78,22 +78,22 @@ const CLUSTER: [(&str, &str); 11] = [
 /// Runs `etcdctl` with these words, where `''` is an empty one.
 fn ask(cluster: &Cluster, arguments: &str, input: &str) -> String {
     let words: Vec<&str> = arguments.split(' ').map(|word| if word == "''" { "" } else { word }).collect();
-    said(etcdctl(cluster, &[0, 1, 2], &words), input)
+    printed(etcdctl(cluster, &[0, 1, 2], &words), input)
 }
 
 fn check(cluster: &Cluster, arguments: &str, expected: &str) {
-    let said = ask(cluster, arguments, "");
-    assert!(said.contains(expected), "etcdctl {arguments}: {said}");
+    let printed = ask(cluster, arguments, "");
+    assert!(printed.contains(expected), "etcdctl {arguments}: {printed}");
 }
 
 #[test]
-fn etcdctl_does_what_its_users_know() {
+fn etcdctl_commands_work() {
     let cluster = Cluster::start(3, "");
     cluster.leader();
     KEYS.iter().for_each(|(arguments, expected)| check(&cluster, arguments, expected));
     for (input, expected) in TRANSACTIONS {
-        let said = ask(&cluster, "txn", input);
-        assert!(said.contains(expected), "etcdctl txn {input:?}: {said}");
+        let printed = ask(&cluster, "txn", input);
+        assert!(printed.contains(expected), "etcdctl txn {input:?}: {printed}");
     }
     CLUSTER.iter().for_each(|(arguments, expected)| check(&cluster, arguments, expected));
     assert_eq!(ask(&cluster, "alarm list", ""), "");
@@ -102,7 +102,7 @@ fn etcdctl_does_what_its_users_know() {
     delete_a_secret(&cluster);
     let snapshot = cluster.root.path().join("snapshot");
     let save = etcdctl(&cluster, &[0], &["snapshot", "save", snapshot.to_str().unwrap()]);
-    assert!(said(save, "").contains("saved"));
+    assert!(printed(save, "").contains("saved"));
     assert!(has_no_secret(&snapshot));
     let restored = restored(1, &snapshot, &[]);
     assert_eq!(restored.ios(&["get", "s"]), "1\n");
@@ -127,12 +127,12 @@ fn etcdctl_keeps_leases() {
 }
 
 #[test]
-fn a_leader_moves_at_the_command_of_etcdctl() {
+fn etcdctl_transfers_leadership() {
     let cluster = Cluster::start(3, "");
     let leader = cluster.leader();
     let target = (leader + 1) % 3;
     // The id of a member is its number and one, in hexadecimal.
-    let moved = said(etcdctl(&cluster, &[0, 1, 2], &["move-leader", &(target + 1).to_string()]), "");
+    let moved = printed(etcdctl(&cluster, &[0, 1, 2], &["move-leader", &(target + 1).to_string()]), "");
     assert!(moved.contains("Leadership transferred"), "{moved}");
     eventually("the target leads", || cluster.leader() == target);
 }
@@ -214,7 +214,7 @@ fn clients_with_a_certificate_use_tls() {
         let endpoint = format!("https://{}", cluster.etcd_address(0));
         let mut command = etcdctl_at(&endpoint, &["--cacert", &ca, "--dial-timeout", "2s"]);
         command.args(certificates).args(arguments.split(' '));
-        said(command, "")
+        printed(command, "")
     };
     let mine = ["--cert", &cert, "--key", &key];
     assert_eq!(ask(&mine, "put a 1"), "OK\n");

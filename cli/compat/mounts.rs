@@ -90,7 +90,7 @@ fn the_advice_about_a_full_disk_ends_with_a_healthy_cluster() {
 }
 
 #[test]
-fn a_member_starts_on_a_full_or_read_only_disk_and_goes_on_when_it_may_write() {
+fn member_starts_on_a_full_or_read_only_disk_and_recovers() {
     let mut cluster = Cluster::prepare(1, "[journal]\nsegment_bytes = 2097152\nsegment_records = 1024\n");
     let disk = SmallDisk::mount(&cluster.root.path().join("disk"), 9 << 20);
     let data = disk.take_data(&cluster, 0);

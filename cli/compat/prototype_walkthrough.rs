@@ -29,7 +29,7 @@ fn steps() -> Vec<(&'static str, String)> {
 }
 
 #[test]
-fn every_step_says_what_the_page_shows() {
+fn transcript_of_the_prototype_page_is_real() {
     let root = tempfile::tempdir().unwrap();
     let address = own_address().to_string();
     fs::write(root.path().join("workload.conf"), blocks("ini").concat()).unwrap();
@@ -52,14 +52,14 @@ fn every_step_says_what_the_page_shows() {
     shell.env("PATH", format!("{folder}:{path}")).env("IOS_CONFIG", "single.toml").env("IOS_TIMEOUT", "20s");
     let output = shell.args(["-c", &script]).current_dir(root.path()).stdin(Stdio::null()).output().unwrap();
     let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    let said: Vec<&str> = stdout.split(&format!("{MARK}\n")).collect();
-    for ((command, expected), said) in steps.iter().zip(&said) {
-        assert_eq!(said, expected, "{command}\n{stderr}");
+    let printed: Vec<&str> = stdout.split(&format!("{MARK}\n")).collect();
+    for ((command, expected), printed) in steps.iter().zip(&printed) {
+        assert_eq!(printed, expected, "{command}\n{stderr}");
     }
     assert!(
-        steps.len() > 20 && said.len() == steps.len() + 1,
+        steps.len() > 20 && printed.len() == steps.len() + 1,
         "{} steps, {} answers: {stderr}",
         steps.len(),
-        said.len()
+        printed.len()
     );
 }

@@ -33,8 +33,8 @@ fn the_transcript_of_the_readme_is_real() {
     let endpoints: Vec<String> = (0..3).map(|id| format!("127.0.0.1:{}", dev.port + id)).collect();
     shell.env("IOS_ENDPOINTS", endpoints.join(",")).env("IOS_TIMEOUT", "20s");
     let output = shell.args(["-c", &script]).current_dir(root.path()).output().unwrap();
-    let (said, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    assert_eq!(said, expected, "{errors}");
+    let (printed, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    assert_eq!(printed, expected, "{errors}");
 
     let data = dev.root();
     dev.stop();

@@ -20,7 +20,7 @@ use std::{
 
 /// `strace` makes all writes fail as on a read-only file system.
 #[test]
-fn a_member_waits_while_its_file_system_is_read_only_and_the_others_go_on() {
+fn cluster_survives_a_read_only_file_system_of_one_member() {
     let cluster = Cluster::start(3, "");
     let leader = cluster.leader();
     let pid = cluster.pid(leader).as_raw_nonzero().to_string();
@@ -45,7 +45,7 @@ fn a_member_waits_while_its_file_system_is_read_only_and_the_others_go_on() {
 
 /// `strace` slows down all reads of one file, as if the state were large.
 #[test]
-fn a_member_that_reads_its_state_is_alive_and_not_ready_and_takes_no_clients() {
+fn starting_member_is_live_but_not_ready() {
     let cluster = Cluster::prepare(1, "");
     let (client, http) = (cluster.client_address(0), cluster.http_address(0));
     // If `strace` is killed, the member runs on. It then stops at the end of its input.

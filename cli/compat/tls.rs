@@ -120,7 +120,7 @@ fn a_self_signed_certificate_serves_both_sides_of_an_import() {
 }
 
 #[test]
-fn certificates_that_prove_nothing_are_refused() {
+fn invalid_certificates_are_refused() {
     let mut member = Member::prepare();
     // Another authority with the name of the trusted one, and a certificate that is trusted but is no authority.
     member.run(&format!("openssl {P256} >false.key; openssl req -x509 -key false.key -subj /CN=ca -out false.crt"));

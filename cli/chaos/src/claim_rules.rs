@@ -43,7 +43,7 @@ pub struct LeaseUse {
     pub last: Option<Time>,
     /// When the client has asked to end it.
     pub revoked: Option<Time>,
-    /// When the client was told that it had ended.
+    /// When the client learned that it had ended.
     pub gone: Option<Time>,
 }
 

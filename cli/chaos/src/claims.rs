@@ -24,7 +24,7 @@ const TIMEOUT: Span = Span::millis(1500);
 const LOCK_TIMEOUT: Span = Span::secs(5);
 /// Time between two checks whether the lock is still held.
 const CHECK: Span = Span::millis(5);
-/// Time limit for the end of all locks and leases, after the last fault.
+/// Timeout for the end of all locks and leases, after the last fault.
 const LEFT_WITHIN: Span = Span::secs(30);
 
 /// The running clients.

@@ -29,7 +29,7 @@ const LIBRARY: &str = "libfaketimeMT.so.1";
 /// Smallest and largest jump: from far less to more than the lifetime of a client's session.
 const JUMP_SECONDS: (i64, i64) = (1, 120);
 const JUMPS: usize = 3;
-/// Time limit for a transfer of leadership.
+/// Timeout for a transfer of leadership.
 const HANDED_OVER_WITHIN: Span = Span::secs(5);
 /// The logged reasons of a leader that steps down after a jump forward.
 const STEP_DOWN_REASONS: [&str; 2] = ["NoQuorum", "DiskStalled"];

@@ -6,7 +6,7 @@
 use crate::{
     files::{copy_directory, files_of},
     outcome::{FaultOutcome, RunError, failed},
-    test_cluster::{RECOVERED_WITHIN, TestCluster, no_effect, took_effect},
+    test_cluster::{RECOVERY_TIMEOUT, TestCluster, no_effect, took_effect},
 };
 use iosdb::{exit::Exit, problems};
 use iosdb_core::time::Span;
@@ -15,7 +15,7 @@ use std::{fs, path::Path};
 
 /// The number of attempts to flip a bit that matters.
 const FLIP_ATTEMPTS: usize = 30;
-/// Time limit for a member to refuse a wrong directory, or to report a damaged one.
+/// Timeout for a member to refuse a wrong directory, or to report a damaged one.
 const REFUSED_WITHIN: Span = Span::secs(20);
 /// The log message of a member with missing records.
 const LOST_MESSAGE: &str = "the disk lost records";
@@ -89,7 +89,7 @@ pub fn lost_segment(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError>
 fn restart_damaged(cluster: &mut TestCluster, id: u8) -> Result<(), RunError> {
     let damaged = problems(&cluster.members.get(id).data)?.iter().any(|problem| problem.starts_with("log: "));
     cluster.start(id)?;
-    cluster.require(RECOVERED_WITHIN, &format!("n{id} opens its damaged directory"), |cluster| {
+    cluster.require(RECOVERY_TIMEOUT, &format!("n{id} opens its damaged directory"), |cluster| {
         cluster.members.get_mut(id).exit_status().is_some() || cluster.members.get(id).status().is_some()
     })?;
     if cluster.members.get(id).status().is_none() {

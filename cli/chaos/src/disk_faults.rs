@@ -6,7 +6,7 @@
 use crate::{
     files::{copy_directory, size_of},
     outcome::{FaultOutcome, RunError, failed},
-    test_cluster::{ANSWERED_WITHIN, TestCluster, no_effect, skipped, took_effect},
+    test_cluster::{ANSWER_TIMEOUT, TestCluster, no_effect, skipped, took_effect},
 };
 use iosdb::exit::Exit;
 use iosdb_core::time::Span;
@@ -22,8 +22,8 @@ use std::{
 const FREE_SPACE: u64 = 6 << 20;
 /// Sizes of the writes that fill the disk. The last ones are small, so that not one byte stays free.
 const CHUNK_SIZES: [usize; 3] = [1 << 20, 4096, 1];
-/// Time limit for the member to need new disk space.
-const FULL_WITHIN: Span = Span::secs(30);
+/// Timeout for the member to need new disk space.
+const FULL_DISK_TIMEOUT: Span = Span::secs(30);
 /// Shortest and longest time that the disk stays full after the member has reported it.
 const FULL: (Span, Span) = (Span::millis(200), Span::millis(3000));
 /// The log message of a member with a full disk.
@@ -31,7 +31,7 @@ const FULL_MESSAGE: &str = "disk is full";
 /// The additional time of each sync of a stuck disk, and the shortest and longest duration of the fault.
 const SYNC_DELAY: Span = Span::millis(1200);
 const STUCK: (Span, Span) = (Span::millis(2500), Span::millis(4000));
-/// Time limit for a member under load to hit the injected error and stop.
+/// Timeout for a member under load to hit the injected error and stop.
 const STOPS_WITHIN: Span = Span::secs(20);
 
 /// A mounted file system of limited size, unmounted when dropped.
@@ -83,18 +83,18 @@ pub fn full_disk(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
         let kept = cluster.members.root().join(format!("n{id}-full"));
         copy_directory(&data, &kept)?;
     }
-    let said = outcome?;
+    let full_for = outcome?;
     cluster.stop(id)?;
     fs::remove_dir_all(&own).map_err(|error| failed("remove an old directory", error))?;
     copy_directory(&data, &own)?;
     cluster.members.get_mut(id).data = own;
     drop(disk);
     cluster.start(id)?;
-    match said {
+    match full_for {
         Some(length) => {
             took_effect(format!("n{id} reported the full disk, and continued when space was free after {length}"))
         }
-        None => no_effect(format!("n{id} needed no new disk space within {FULL_WITHIN}")),
+        None => no_effect(format!("n{id} needed no new disk space within {FULL_DISK_TIMEOUT}")),
     }
 }
 
@@ -107,8 +107,9 @@ fn fill(cluster: &mut TestCluster, id: u8, filler: &Path) -> Result<Option<Span>
         // Writes until the disk is full, which is an error.
         while file.write_all(&vec![b'x'; size]).is_ok() {}
     }
-    let said = cluster.wait_until(FULL_WITHIN, |cluster| cluster.members.get(id).log().contains(FULL_MESSAGE))?;
-    let length = if said { Some(cluster.wait_between(FULL.0, FULL.1)?) } else { None };
+    let is_logged =
+        cluster.wait_until(FULL_DISK_TIMEOUT, |cluster| cluster.members.get(id).log().contains(FULL_MESSAGE))?;
+    let length = if is_logged { Some(cluster.wait_between(FULL.0, FULL.1)?) } else { None };
     drop(file);
     fs::remove_file(filler).map_err(|error| failed("make room on a disk", error))?;
     cluster.await_recovery()?;
@@ -138,12 +139,12 @@ impl Strace {
         };
         let mut strace = Self { child, trace };
         // Either strace exits soon, or it sees system calls, because the member is under load.
-        let over = cluster.wait_until(ANSWERED_WITHIN, |_| strace.has_ended() || strace.injections() > 0)?;
+        let over = cluster.wait_until(ANSWER_TIMEOUT, |_| strace.has_ended() || strace.injections() > 0)?;
         if strace.injections() > 0 || !over {
             return Ok(Ok(strace));
         }
-        let said = strace.child.stderr.take().and_then(|mut stderr| std::io::read_to_string(&mut stderr).ok());
-        let last = said.as_deref().and_then(|said| said.trim().lines().last()).unwrap_or("no message");
+        let errors = strace.child.stderr.take().and_then(|mut stderr| std::io::read_to_string(&mut stderr).ok());
+        let last = errors.as_deref().and_then(|text| text.trim().lines().last()).unwrap_or("no message");
         Ok(Err(format!("strace cannot trace a member: {last}")))
     }
 

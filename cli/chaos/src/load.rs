@@ -42,7 +42,7 @@ const INTERVAL_MIN: Span = Span::millis(8);
 /// Time limits of operations. Some are short, so that the history has operations with an unknown outcome.
 const TIMEOUT: Span = Span::secs(5);
 const SHORT_TIMEOUT: Span = Span::millis(300);
-/// Time limit for checking that a key exists, after all faults.
+/// Timeout for checking that a key exists, after all faults.
 const LOOKUP_TIMEOUT: Span = Span::secs(60);
 
 /// Operations by outcome.

@@ -1,9 +1,9 @@
-//! The fault `lost-disk`: a member loses its data for good, and an empty directory takes its place.
+//! The fault `lost-disk`: a member loses its data for good, and an empty directory replaces it.
 
 use crate::{
     outcome::{FaultOutcome, RunError, failed},
     process_faults::killed,
-    test_cluster::{RECOVERED_WITHIN, TestCluster, took_effect},
+    test_cluster::{RECOVERY_TIMEOUT, TestCluster, took_effect},
 };
 use iosdb_client::ask;
 use iosdb_core::{
@@ -28,7 +28,7 @@ pub fn lost_disk(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let data = cluster.members.get(id).data.clone();
     fs::remove_dir_all(&data).map_err(|error| failed(&format!("remove {}", data.display()), error))?;
     let others: Vec<u8> = cluster.members.ids().filter(|other| *other != id).collect();
-    cluster.require(RECOVERED_WITHIN, &format!("the others notice that n{id} is gone"), |cluster| {
+    cluster.require(RECOVERY_TIMEOUT, &format!("the others notice that n{id} is gone"), |cluster| {
         let has_noticed = |other: &u8| {
             cluster.members.get(*other).status().is_some_and(|status| !status.reachable.contains(&NodeId(id)))
         };
@@ -38,14 +38,14 @@ pub fn lost_disk(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let running = cluster.members.get(others[0]).client;
     cluster.members.get_mut(id).start(&["--join", &running.to_string(), "--replace"], &[])?;
     let new = await_voter(cluster, id, Some(old))?;
-    took_effect(format!("{victim} lost disk {old}, and disk {new} votes in its place"))
+    took_effect(format!("{victim} lost disk {old}, and disk {new} votes instead"))
 }
 
 /// Waits until member `id` votes, and all members name the same disk for it, which is not `lost`. Returns that disk.
 fn await_voter(cluster: &mut TestCluster, id: u8, lost: Option<DiskNonce>) -> Result<DiskNonce, RunError> {
     let (mut agreed, mut ended) = (None, None);
     let disk = if lost.is_some() { "a new disk" } else { "one disk" };
-    cluster.require(RECOVERED_WITHIN, &format!("all members agree that {disk} votes for n{id}"), |cluster| {
+    cluster.require(RECOVERY_TIMEOUT, &format!("all members agree that {disk} votes for n{id}"), |cluster| {
         let members = &mut cluster.members;
         // The member removes its mark when it sees that it votes.
         let votes = !Directory::is_joining(&members.get(id).data);

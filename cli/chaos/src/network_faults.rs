@@ -46,11 +46,11 @@ fn cut_links(cluster: &mut TestCluster, cut: Vec<(u8, u8)>, links: &str) -> Resu
     cluster.relay.heal();
     let (length, after) = (length?, cluster.relay.stats());
     let bytes = (after.lost - before.lost) + (after.held - before.held);
-    let fate = if lost { "lost" } else { "held" };
+    let effect = if lost { "lost" } else { "held" };
     if bytes == 0 {
         no_effect(format!("nothing was sent {links}"))
     } else {
-        took_effect(format!("{bytes} bytes {fate} {links} in {length}"))
+        took_effect(format!("{bytes} bytes {effect} {links} in {length}"))
     }
 }
 

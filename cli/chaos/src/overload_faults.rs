@@ -4,7 +4,7 @@ use crate::{
     claim_rules::BURST,
     outcome::{FaultOutcome, RunError, failed},
     slow_disk::SlowDisks,
-    test_cluster::{ANSWERED_WITHIN, TestCluster, no_effect, skipped, took_effect},
+    test_cluster::{ANSWER_TIMEOUT, TestCluster, no_effect, skipped, took_effect},
 };
 use iosdb::output::format_span;
 use iosdb_client::driver::Driver;
@@ -71,7 +71,7 @@ fn write_burst(cluster: &mut TestCluster, bytes: usize) -> Result<(usize, String
     let client = Driver::new(&cluster.members.endpoints(), ClientOptions::default().into());
     let mut client = client.map_err(|error| failed("make a client", error))?;
     let begun = cluster.now();
-    let deadline = client.now() + ANSWERED_WITHIN;
+    let deadline = client.now() + ANSWER_TIMEOUT;
     (0..count).for_each(|_| _ = client.submit(Ask::Write, put.clone(), deadline));
     let mut outcomes = Vec::new();
     while outcomes.len() < count {
@@ -79,7 +79,7 @@ fn write_burst(cluster: &mut TestCluster, bytes: usize) -> Result<(usize, String
         outcomes.extend(client.completions().map(|completion| completion.outcome));
     }
     let took = format_span(cluster.now().since(begun));
-    let deadline = client.now() + ANSWERED_WITHIN;
+    let deadline = client.now() + ANSWER_TIMEOUT;
     client.close(deadline).map_err(|error| failed("close a client", error))?;
     let done = outcomes.iter().filter(|outcome| matches!(outcome, Outcome::Done { .. })).count();
     let burst = format!("{done} of {count} values of {} kB written in {took}", value.len() / 1000);

@@ -38,7 +38,7 @@ const QUEUE_MAX: usize = 64;
 const RECEIVE_BUFFER: usize = 64 << 10;
 /// A link with a bandwidth makes up for a thread that wakes this much too late.
 const CATCH_UP: Span = Span::millis(2);
-/// Time limit for connecting to a member. It is rarely needed: without a process the connection is refused at once, and
+/// Timeout for connecting to a member. It is rarely needed: without a process the connection is refused at once, and
 /// for a paused process the kernel accepts it.
 const CONNECT_WITHIN: Duration = Duration::from_secs(1);
 

@@ -162,7 +162,7 @@ impl Report {
     fn to_json(&self) -> Value {
         let fault = |fault: &Fault| {
             let FaultSummary { tried, took_effect, last } = self.tried(*fault);
-            json!({"name": fault.name(), "tried": tried, "bitten": took_effect, "last": last})
+            json!({"name": fault.name(), "tried": tried, "took_effect": took_effect, "last": last})
         };
         let (verdict, why) = match &self.end {
             End::Ok => ("ok", None),

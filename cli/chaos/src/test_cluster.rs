@@ -25,10 +25,10 @@ use std::{
 
 /// Time between two checks of a condition.
 const POLL_INTERVAL: Span = Span::millis(50);
-/// Time limit for answers to clients after a fault has ended and all members run.
-pub const ANSWERED_WITHIN: Span = Span::secs(20);
-/// Time limit for every member to catch up and to repair lost records.
-pub const RECOVERED_WITHIN: Span = Span::secs(60);
+/// Timeout for answers to clients after a fault has ended and all members run.
+pub const ANSWER_TIMEOUT: Span = Span::secs(20);
+/// Timeout for every member to catch up and to repair lost records.
+pub const RECOVERY_TIMEOUT: Span = Span::secs(60);
 /// After this many answers the cluster counts as available again.
 const ANSWERS_MIN: u64 = 20;
 
@@ -150,7 +150,7 @@ impl TestCluster {
     /// Waits until a member exits, and returns its exit code; `None` if a signal ended it.
     pub fn await_exit(&mut self, id: u8) -> Result<Option<i32>, RunError> {
         let mut status = None;
-        self.require(ANSWERED_WITHIN, &format!("n{id} ends"), |cluster| {
+        self.require(ANSWER_TIMEOUT, &format!("n{id} ends"), |cluster| {
             status = cluster.members.get_mut(id).exit_status();
             status.is_some()
         })?;
@@ -159,7 +159,7 @@ impl TestCluster {
 
     /// Waits until the cluster has its first leader.
     pub fn await_first_leader(&mut self) -> Result<(), RunError> {
-        self.require(RECOVERED_WITHIN, "the new cluster finds a leader", |cluster| {
+        self.require(RECOVERY_TIMEOUT, "the new cluster finds a leader", |cluster| {
             cluster.members.check().is_err() || cluster.members.leader().is_some()
         })?;
         self.members.check().map_err(violation)
@@ -169,7 +169,7 @@ impl TestCluster {
     /// only then.
     pub fn await_recovery(&mut self) -> Result<(), RunError> {
         let (begun, before) = (self.now(), self.load.answers());
-        self.require(ANSWERED_WITHIN, "clients are answered after a fault is over", |cluster| {
+        self.require(ANSWER_TIMEOUT, "clients are answered after a fault is over", |cluster| {
             cluster.load.answers() >= before + ANSWERS_MIN
         })?;
         let took = self.now().since(begun);
@@ -178,7 +178,7 @@ impl TestCluster {
         for id in self.members.ids() {
             let condition =
                 format!("n{id} runs, follows a leader, has caught up to index {goal} and has a complete log");
-            self.require(RECOVERED_WITHIN, &condition, |cluster| cluster.has_recovered(id, goal))?;
+            self.require(RECOVERY_TIMEOUT, &condition, |cluster| cluster.has_recovered(id, goal))?;
         }
         self.members.check().map_err(violation)?;
         if self.load.has_ended() { Err(failed("go on", "a client has ended")) } else { Ok(()) }
@@ -201,7 +201,7 @@ impl TestCluster {
     pub fn await_agreement(&mut self) -> Result<u64, RunError> {
         let mut hash = 0;
         let condition = "all members have the same state after the last write";
-        self.require(RECOVERED_WITHIN, condition, |cluster| {
+        self.require(RECOVERY_TIMEOUT, condition, |cluster| {
             let all: Option<Vec<_>> = cluster.members.ids().map(|id| cluster.members.get(id).status()).collect();
             let Some(all) = all else { return false };
             hash = all[0].state_hash;

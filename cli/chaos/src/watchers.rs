@@ -91,7 +91,7 @@ fn compare(all: &[Vec<Change>], kept: &[String]) -> Result<(), String> {
     for (number, other) in all.iter().enumerate() {
         let differ = first.iter().zip(other).find(|(one, other)| one != other);
         if let Some((one, other)) = differ {
-            return Err(format!("watch 0 got {one:?}, and watch {number} {other:?} in its place"));
+            return Err(format!("watch 0 got {one:?}, and watch {number} {other:?} instead"));
         }
         if first.len() != other.len() {
             return Err(format!("watch 0 got {} changes, and watch {number} {}", first.len(), other.len()));

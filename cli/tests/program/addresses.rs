@@ -98,7 +98,7 @@ fn a_member_does_not_move_to_an_address_that_cannot_work() {
 }
 
 #[test]
-fn a_new_disk_joins_and_is_not_added_with_an_address_at_which_it_does_not_listen() {
+fn member_is_not_added_with_an_unreachable_address() {
     let mut cluster = Cluster::start(2, "");
     cluster.ios(&["health", "--wait"]);
     let new = cluster.add_machine();

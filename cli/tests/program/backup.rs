@@ -28,13 +28,13 @@ fn text(path: &Path) -> &str {
 }
 
 /// The standard output, standard error and exit code of a command.
-fn said(output: Output) -> (String, String, i32) {
+fn printed(output: Output) -> (String, String, i32) {
     let text = |bytes| String::from_utf8(bytes).unwrap();
     (text(output.stdout), text(output.stderr), output.status.code().unwrap())
 }
 
 fn ios(cluster: &Cluster, arguments: &[&str]) -> (String, String, i32) {
-    said(cluster.command(arguments).args(["--timeout", "15s"]).output().unwrap())
+    printed(cluster.command(arguments).args(["--timeout", "15s"]).output().unwrap())
 }
 
 fn back_up(cluster: &Cluster, options: &[&str]) -> PathBuf {
@@ -46,7 +46,7 @@ fn back_up(cluster: &Cluster, options: &[&str]) -> PathBuf {
 /// Restores a member of `cluster`, whose directory must be blank.
 fn restore(cluster: &Cluster, id: u8, file: &Path, options: &[&str]) -> (String, String, i32) {
     let mut command = cluster.command(&["restore", text(file), "--id", &id.to_string()]);
-    said(command.arg("--data").arg(cluster.data(id)).args(options).output().unwrap())
+    printed(command.arg("--data").arg(cluster.data(id)).args(options).output().unwrap())
 }
 
 fn token(cluster: &Cluster) -> u64 {
@@ -57,7 +57,7 @@ fn token(cluster: &Cluster) -> u64 {
 }
 
 #[test]
-fn a_new_cluster_continues_above_everything_that_the_old_one_has_given_out() {
+fn restored_cluster_continues_above_old_revisions_and_tokens() {
     let old = Cluster::start(3, "");
     old.leader();
     old.ios(&["put", "a", "1"]);
@@ -81,7 +81,7 @@ fn a_new_cluster_continues_above_everything_that_the_old_one_has_given_out() {
 }
 
 #[test]
-fn a_watch_ends_when_a_restored_cluster_takes_the_place_of_its_own() {
+fn watch_ends_when_its_cluster_is_replaced_by_a_restore() {
     let mut cluster = Cluster::start(3, "");
     cluster.leader();
     cluster.ios(&["put", "a", "1"]);
@@ -224,7 +224,7 @@ fn a_damaged_or_incomplete_file_is_refused_wherever_the_damage_is() {
 }
 
 #[test]
-fn members_with_different_beginnings_found_no_cluster() {
+fn members_with_different_initial_states_do_not_bootstrap() {
     let old = Cluster::start(1, "");
     old.leader();
     old.ios(&["put", "a", "1"]);
@@ -312,7 +312,7 @@ fn without_a_quorum_a_stale_backup_takes_what_one_member_has() {
     cluster.kill(0);
     cluster.kill(1);
     let file = cluster.root.path().join("stale.ios");
-    let (_, errors, exit) = said(cluster.command(&["backup", text(&file), "--timeout", "1s"]).output().unwrap());
+    let (_, errors, exit) = printed(cluster.command(&["backup", text(&file), "--timeout", "1s"]).output().unwrap());
     assert!(exit == 6 && errors.contains("With --stale, a backup takes what one member has"), "{exit}: {errors}");
     assert!(!file.exists());
     cluster.ios(&["backup", text(&file), "--stale"]);
@@ -371,7 +371,7 @@ fn shell(cluster: &Cluster, line: &str) -> (String, i32) {
     shell.env("IOS_CONFIG", cluster.config()).env("IOS_TIMEOUT", "20s").current_dir(cluster.root.path());
     // A failure within a pipeline counts too, and `sh` may lack `pipefail`.
     let script = format!("IOS() {{ '{IOS}' \"$@\" || ! touch failed; }}; rm -f failed\n{line}\ntest ! -e failed");
-    let (output, errors, exit) = said(shell.args(["-ec", &script]).output().unwrap());
+    let (output, errors, exit) = printed(shell.args(["-ec", &script]).output().unwrap());
     (output + &errors, exit)
 }
 
@@ -425,7 +425,7 @@ fn backups_go_through_streams_and_links() {
 }
 
 #[test]
-fn a_backup_that_is_stopped_leaves_no_file_for_ever() {
+fn interrupted_backup_leaves_no_partial_file() {
     let cluster = Cluster::start(1, "");
     cluster.leader();
     let value = "x".repeat(100_000);
@@ -513,7 +513,7 @@ fn with_small_files(command: &Command) -> Output {
 #[test]
 fn a_backup_beyond_the_file_size_limit_fails_and_leaves_no_file() {
     let (cluster, directory) = (with_large_value(), tempfile::tempdir().unwrap());
-    let (_, errors, exit) = said(with_small_files(&cluster.command(&["backup", text(&directory.path().join("x"))])));
+    let (_, errors, exit) = printed(with_small_files(&cluster.command(&["backup", text(&directory.path().join("x"))])));
     assert!(exit == 1 && errors.contains("File too large"), "{exit}: {errors}");
     assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
 }

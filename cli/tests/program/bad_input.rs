@@ -260,7 +260,7 @@ fn answer_members_only(listener: &TcpListener, members: &[&str]) -> usize {
 }
 
 #[test]
-fn a_transfer_is_not_commanded_twice_when_the_first_command_got_no_answer() {
+fn unanswered_transfer_is_not_retried() {
     let (silent, other) = (TcpListener::bind("127.0.0.1:0").unwrap(), TcpListener::bind("127.0.0.1:0").unwrap());
     let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let endpoints = format!("{closed},{},{}", silent.local_addr().unwrap(), other.local_addr().unwrap());

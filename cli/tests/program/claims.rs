@@ -174,7 +174,7 @@ fn a_leader_is_shown_by_its_value_and_a_semaphore_has_several_holders() {
 }
 
 #[test]
-fn a_lock_that_is_held_and_a_cluster_that_is_down_have_different_exit_codes() {
+fn held_lock_and_unreachable_cluster_have_different_exit_codes() {
     let (mut cluster, _) = one_member();
     let attempts = [&["--try"][..], &["--wait", "0s"], &["--wait", "1ms"]];
     let codes = |cluster: &Cluster, timeout: &str| {

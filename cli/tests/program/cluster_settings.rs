@@ -9,7 +9,7 @@ use iosdb_core::{
 use std::fs;
 
 #[test]
-fn settings_change_while_the_cluster_runs_and_outlast_a_crash_of_all_members() {
+fn cluster_settings_change_online_and_survive_a_full_crash() {
     let mut cluster = Cluster::start(3, "");
     cluster.leader();
     cluster.ios(&["put", "a", "1"]);
@@ -31,7 +31,7 @@ fn settings_change_while_the_cluster_runs_and_outlast_a_crash_of_all_members() {
 }
 
 #[test]
-fn a_longer_session_ttl_and_a_shorter_history_take_effect_at_all_members() {
+fn session_ttl_and_history_limit_apply_at_all_members() {
     let mut cluster = Cluster::start(3, "[cluster]\nsession_ttl = \"2s\"\n");
     cluster.leader();
     let shown = cluster.ios(&["cluster", "set", "session_ttl=3600s", "history_bytes=1", "implicit_commit=true"]);
@@ -55,7 +55,7 @@ fn a_longer_session_ttl_and_a_shorter_history_take_effect_at_all_members() {
 }
 
 #[test]
-fn a_heartbeat_that_does_not_suit_the_lease_is_shortened_and_prevents_nothing() {
+fn heartbeat_is_shortened_to_fit_the_lease() {
     const LEASE: &str = "[cluster]\nlease = \"200ms/0ppm\"\n";
     const WARNING: &str = "`heartbeat` is too long for the lease of the cluster, so this member uses 100ms";
     let mut cluster = Cluster::start(1, LEASE);
@@ -72,7 +72,7 @@ fn a_heartbeat_that_does_not_suit_the_lease_is_shortened_and_prevents_nothing() 
 }
 
 #[test]
-fn a_member_whose_identity_file_is_of_an_earlier_epoch_than_its_log_does_not_start() {
+fn stale_identity_file_prevents_the_start() {
     let mut cluster = Cluster::start(3, "");
     cluster.ios(&["put", "a", "1"]);
     let leader = cluster.leader();

@@ -59,8 +59,8 @@ fn settings_are_shown_with_their_source_and_errors_with_their_position() {
 
     let wrong = config(&["check", file], &[("IOS_CLUSTER_QUORUM", "fixed:2")]);
     assert_eq!(wrong.status.code(), Some(2));
-    let said = String::from_utf8(wrong.stderr).unwrap();
-    assert!(said.contains("fixed:2") && wrong.stdout.is_empty(), "{said}");
+    let reported = String::from_utf8(wrong.stderr).unwrap();
+    assert!(reported.contains("fixed:2") && wrong.stdout.is_empty(), "{reported}");
 }
 
 /// A server configuration in the format of the prototype, for these addresses.
@@ -82,10 +82,10 @@ fn a_file_of_the_prototype_is_refused_with_the_command_that_converts_it() {
         let advice = "config convert old.conf ios.toml";
         for arguments in ["config check", "config show", "get A", "repl", "status", "dev", "serve --id 0 --init"] {
             let refused = run(&[&arguments.split(' ').collect::<Vec<_>>()[..], &["--config", "old.conf"]].concat());
-            let said = String::from_utf8(refused.stderr).unwrap();
+            let reported = String::from_utf8(refused.stderr).unwrap();
             assert!(
-                refused.status.code() == Some(2) && said.ends_with(&format!("ios {advice}\n")),
-                "{arguments}: {said}"
+                refused.status.code() == Some(2) && reported.ends_with(&format!("ios {advice}\n")),
+                "{arguments}: {reported}"
             );
         }
         assert_success(&run(&advice.split(' ').collect::<Vec<_>>()));

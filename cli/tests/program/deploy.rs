@@ -46,7 +46,7 @@ fn every_command_in_deploy_is_valid() {
 }
 
 #[test]
-fn clusters_replace_lost_disks_and_are_never_founded_by_a_restart() {
+fn clusters_replace_lost_disks_and_never_bootstrap_on_restart() {
     for (name, settings, setting) in [
         ("docker-compose.yml", "ios-compose.toml", "\nreplace = \"auto\"\n"),
         ("statefulset.yaml", "statefulset.yaml", "\n    replace = \"auto\"\n"),
@@ -73,7 +73,10 @@ fn every_configuration_lists_its_members() {
         let mut command = Command::new(IOS);
         clean(&mut command);
         let output = command.args(["init", "--id", "7", "--config"]).arg(&file).output().unwrap();
-        let said = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert!(said.contains("there is no member 7") && said.contains(&format!("lists {members}")), "{name}: {said}");
+        let printed = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert!(
+            printed.contains("there is no member 7") && printed.contains(&format!("lists {members}")),
+            "{name}: {printed}"
+        );
     }
 }

@@ -31,10 +31,10 @@ fn named_data_and_other_settings_are_kept() {
     let dev = Dev::start(&["--data", data.to_str().unwrap(), "--config", config.to_str().unwrap()]);
     let ports = dev.port..dev.port + 3;
     for port in ports.clone() {
-        assert!(dev.said.contains(&format!("clients 127.0.0.1:{port}")), "{}", dev.said);
-        assert!(dev.said.contains(&format!("http 127.0.0.1:{}", port + HTTP_PORT_OFFSET)), "{}", dev.said);
+        assert!(dev.printed.contains(&format!("clients 127.0.0.1:{port}")), "{}", dev.printed);
+        assert!(dev.printed.contains(&format!("http 127.0.0.1:{}", port + HTTP_PORT_OFFSET)), "{}", dev.printed);
     }
-    assert!(!dev.said.contains("temporary"), "{}", dev.said);
+    assert!(!dev.printed.contains("temporary"), "{}", dev.printed);
     let say = |arguments: &[&str]| {
         let mut command = Command::new(IOS);
         clean(&mut command);
@@ -55,14 +55,14 @@ fn named_data_and_other_settings_are_kept() {
 fn temporary_data_is_announced_and_removed() {
     let dev = Dev::start(&[]);
     let root = dev.root();
-    assert!(root.join("n0/identity").exists() && dev.said.contains("the data is temporary"), "{}", dev.said);
+    assert!(root.join("n0/identity").exists() && dev.printed.contains("the data is temporary"), "{}", dev.printed);
     // A second cluster on the same ports is refused before any member starts.
     let output = self::dev(dev.port + 1).output().unwrap();
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert!(output.status.code() == Some(2) && output.stdout.is_empty(), "{said}");
-    assert!(said.contains(&format!("port {} of this machine is in use", dev.port + 1)), "{said}");
-    let said = dev.stop();
-    assert!(!root.exists() && said.contains("is removed"), "{said}");
+    let printed = String::from_utf8(output.stderr).unwrap();
+    assert!(output.status.code() == Some(2) && output.stdout.is_empty(), "{printed}");
+    assert!(printed.contains(&format!("port {} of this machine is in use", dev.port + 1)), "{printed}");
+    let printed = dev.stop();
+    assert!(!root.exists() && printed.contains("is removed"), "{printed}");
 }
 
 #[test]
@@ -70,13 +70,13 @@ fn data_that_a_member_restarted_by_hand_uses_is_never_removed() {
     let dev = Dev::start(&[]);
     let root = dev.root();
     let restart = dev.commands("serve --id 0 ");
-    assert_eq!(restart.len(), 1, "{}", dev.said);
+    assert_eq!(restart.len(), 1, "{}", dev.printed);
     kill_process(dev.pid(0), Signal::TERM).unwrap();
     let member = shell(restart[0]);
     let is_back = || shell(&format!("{IOS} health --endpoints 127.0.0.1:{}", dev.port)).wait_for_success();
     eventually("it is back in its cluster", is_back);
-    let said = dev.stop();
-    assert!(said.contains("n0 was restarted by hand and is still running, so the data is kept"), "{said}");
+    let printed = dev.stop();
+    assert!(printed.contains("n0 was restarted by hand and is still running, so the data is kept"), "{printed}");
     assert!(root.join("n0/identity").exists());
     drop(member);
     fs::remove_dir_all(&root).unwrap();
@@ -88,9 +88,9 @@ fn data_is_kept_after_a_crash() {
     let root = dev.root();
     kill_process(dev.pid(1), Signal::KILL).unwrap();
     eventually("it has noticed", || fs::read_dir(format!("/proc/{}", dev.pid(1).as_raw_nonzero())).is_err());
-    let said = dev.stop();
-    assert!(said.contains("n1 did not stop cleanly, so the data is kept"), "{said}");
-    assert!(said.contains(&format!("--data {}", root.display())), "{said}");
+    let printed = dev.stop();
+    assert!(printed.contains("n1 did not stop cleanly, so the data is kept"), "{printed}");
+    assert!(printed.contains(&format!("--data {}", root.display())), "{printed}");
     assert!(root.join("n1/identity").exists());
     fs::remove_dir_all(&root).unwrap();
 }

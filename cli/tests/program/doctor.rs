@@ -16,7 +16,7 @@ use std::{
 };
 
 #[test]
-fn members_and_the_cluster_have_a_line_each_and_an_exit_code() {
+fn health_prints_members_and_cluster_and_sets_the_exit_code() {
     let mut cluster = Cluster::start(3, "");
     eventually("all members are healthy", || ask(&cluster, &["health"]).1 == 0);
     let (lines, _) = ask(&cluster, &["health"]);
@@ -45,8 +45,11 @@ fn members_and_the_cluster_have_a_line_each_and_an_exit_code() {
     let follower = (leader + 1) % 3;
     cluster.kill(follower);
     let (lines, code) = ask(&cluster, &["health"]);
-    let unhealthy = |place: usize| lines[place]["healthy"] == false;
-    assert!(code == 8 && (0..4).all(|place| unhealthy(place) == (place == usize::from(follower))), "{lines:?}");
+    let unhealthy = |position: usize| lines[position]["healthy"] == false;
+    assert!(
+        code == 8 && (0..4).all(|position| unhealthy(position) == (position == usize::from(follower))),
+        "{lines:?}"
+    );
     let found = findings(&cluster);
     let is_silent = |(node, what): &(Option<u64>, String)| {
         *node == Some(u64::from(follower)) && what.starts_with("it does not answer (")
@@ -63,7 +66,7 @@ fn members_and_the_cluster_have_a_line_each_and_an_exit_code() {
 }
 
 #[test]
-fn every_irregularity_of_a_member_is_found() {
+fn doctor_finds_misconfigured_members() {
     let mut cluster = Cluster::prepare(3, SLOW_ELECTIONS);
     let config = fs::read_to_string(cluster.config()).unwrap();
     cluster.start_member_after(0, "ulimit -n 1000; export IOS_UNSAFE_PERSISTENCE=none");
@@ -96,7 +99,7 @@ fn unplanned_elections(cluster: &Cluster) -> u64 {
 }
 
 #[test]
-fn transfers_and_a_rolling_restart_are_no_election_trouble() {
+fn transfers_and_rolling_restarts_are_planned_elections() {
     let mut cluster = Cluster::start(3, SLOW_ELECTIONS);
     cluster.ios(&["health", "--wait"]);
     for _ in 0..3 {
@@ -120,7 +123,7 @@ fn transfers_and_a_rolling_restart_are_no_election_trouble() {
 }
 
 #[test]
-fn leaders_that_stall_again_and_again_are_election_trouble() {
+fn doctor_reports_frequent_unplanned_elections() {
     let mut cluster = Cluster::start(3, "");
     for _ in 0..8 {
         let stalled = cluster.leader();
@@ -154,8 +157,8 @@ fn two_clusters_are_not_taken_for_one() {
     let mut command = Command::new(IOS);
     clean(&mut command);
     let output = command.args(["doctor", "-o", "simple", "--endpoints", &endpoints]).output().unwrap();
-    let said = String::from_utf8(output.stdout).unwrap();
-    assert!(output.status.code() == Some(8) && said.contains("it belongs to another cluster than n0"), "{said}");
+    let printed = String::from_utf8(output.stdout).unwrap();
+    assert!(output.status.code() == Some(8) && printed.contains("it belongs to another cluster than n0"), "{printed}");
 }
 
 #[test]

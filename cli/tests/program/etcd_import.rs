@@ -18,7 +18,7 @@ fn source_of(cluster: &Cluster) -> String {
 }
 
 #[test]
-fn a_store_is_copied_with_its_changes_and_leases_until_its_clients_can_switch() {
+fn import_copies_keys_changes_and_leases() {
     let (from, to) = (cluster(), cluster());
     let store = Store::new(from.client_addresses(), Duration::from_secs(20)).unwrap();
     for thousand in 0..3 {
@@ -95,9 +95,9 @@ fn an_interrupted_import_is_started_again() {
 }
 
 #[test]
-fn what_cannot_be_imported_is_named() {
+fn import_errors_name_their_cause() {
     let to = cluster();
-    let said = |source: &str| {
+    let printed = |source: &str| {
         let output = to.command(&["import", "--etcd", source]).output().unwrap();
         (output.status.code(), String::from_utf8(output.stderr).unwrap())
     };
@@ -110,8 +110,8 @@ fn what_cannot_be_imported_is_named() {
         // The port for clients of Ios speaks another protocol.
         (format!("http://{}", to.client_address(0)), 6, "etcd: "),
     ] {
-        let (code, said) = said(&source);
-        assert!(code == Some(expected) && said.contains(text), "{source}: {code:?} {said}");
+        let (code, printed) = printed(&source);
+        assert!(code == Some(expected) && printed.contains(text), "{source}: {code:?} {printed}");
     }
 }
 
@@ -122,10 +122,10 @@ fn the_import_on_the_page_about_moving_is_real() {
     from.ios(&["put", "a", "1", "--lease", &leases[0]]);
     from.ios(&["put", "b", "1", "--lease", &leases[1]]);
     from.ios(&["put", "c", "1"]);
-    let [(command, said)] = &transcript(PAGE)[..] else { panic!("there is not one command") };
+    let [(command, printed)] = &transcript(PAGE)[..] else { panic!("there is not one command") };
     let command = command.replace(ADDRESSES[0], &from.etcd_address(0).to_string());
     let command = command.strip_suffix(" --config ios.toml").expect("it names the cluster of Ios");
-    let (notices, answer) = said.split_once("^C\n").expect("Ctrl-C is pressed");
+    let (notices, answer) = printed.split_once("^C\n").expect("Ctrl-C is pressed");
     let (first, last) = notices.trim_end().split_once('\n').expect("there are two notices");
     let mut import = Import::run(&mut to.command(&command.split(' ').skip(1).collect::<Vec<_>>()));
     import.expect(first);

@@ -37,15 +37,15 @@ fn text_commands_give_the_answers_of_the_go_client_and_reach_other_members() {
     assert_eq!(cluster.ios(&["get", "café"]), "a/b\n");
     let line = "update B 2; get B; delete A";
     let post = format!("POST /request HTTP/1.0\r\nContent-Length: {}\r\n\r\n{line}", line.len());
-    let said = exchange(address, post.as_bytes());
-    assert_eq!(split(&said), ok("OK; 2; OK\n"));
-    assert!(said.contains("\r\nIos-Revision: "), "{said}");
+    let printed = exchange(address, post.as_bytes());
+    assert_eq!(split(&printed), ok("OK; 2; OK\n"));
+    assert!(printed.contains("\r\nIos-Revision: "), "{printed}");
     assert_eq!(cluster.ios(&["count"]), "2\n");
     assert_eq!(get(address, "/request/nonsense").0, 400);
     let (code, text) = get(address, "/nowhere");
     assert!(code == 404 && text.contains("/metrics") && text.contains("/keys/NAME"), "{text}");
-    let said = exchange(address, b"DELETE /metrics HTTP/1.0\r\n\r\n");
-    assert!(said.starts_with("HTTP/1.0 405 ") && said.contains("\r\nAllow: GET, HEAD, OPTIONS\r\n"), "{said}");
+    let printed = exchange(address, b"DELETE /metrics HTTP/1.0\r\n\r\n");
+    assert!(printed.starts_with("HTTP/1.0 405 ") && printed.contains("\r\nAllow: GET, HEAD, OPTIONS\r\n"), "{printed}");
     let (code, version) = get(address, "/version");
     assert!(code == 200 && version.contains(&format!("\"ios\":\"{}\"", env!("CARGO_PKG_VERSION"))), "{version}");
 }
@@ -69,9 +69,9 @@ fn garbage_and_slow_senders_are_answered_and_hold_nobody_up() {
     assert_eq!(split(&exchange(address, &endless)).0, 431);
     sleep(Duration::from_millis(50));
     slow.write_all(b"P/1.0\r\n\r\n").unwrap();
-    let mut said = String::new();
-    slow.read_to_string(&mut said).unwrap();
-    assert_eq!(split(&said), (200, "ok\n".to_owned()));
+    let mut printed = String::new();
+    slow.read_to_string(&mut printed).unwrap();
+    assert_eq!(split(&printed), (200, "ok\n".to_owned()));
 }
 
 #[test]
@@ -83,9 +83,9 @@ fn a_connection_is_kept_and_takes_several_requests_at_once() {
         requests.push_str("GET /request/get/k HTTP/1.1\r\nHost: h\r\n\r\n");
     }
     requests.push_str("GET /livez HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n");
-    let said = exchange(address, requests.as_bytes());
+    let printed = exchange(address, requests.as_bytes());
     let bodies: Vec<&str> =
-        said.split("HTTP/1.1 200 OK\r\n").skip(1).map(|one| one.split_once("\r\n\r\n").unwrap().1).collect();
+        printed.split("HTTP/1.1 200 OK\r\n").skip(1).map(|one| one.split_once("\r\n\r\n").unwrap().1).collect();
     let mut expected: Vec<String> = (0..20).flat_map(|value| ["OK\n".to_owned(), format!("{value}\n")]).collect();
     expected.push("ok\n".to_owned());
     assert_eq!(bodies, expected);
@@ -158,8 +158,9 @@ fn c1_a_page_cannot_use_a_member_through_its_readers_browser() {
         &format!("Host: {address}\r\nContent-Type: text/plain\r\nOrigin: http://evil.example\r\n"),
     ] {
         let post = |line: &str| format!("{line} HTTP/1.1\r\n{headers}Connection: close\r\n");
-        let said = exchange(address, format!("{}Content-Length: 10\r\n\r\n{write}", post("POST /request")).as_bytes());
-        assert_eq!(split(&said).0, 403, "{headers}");
+        let printed =
+            exchange(address, format!("{}Content-Length: 10\r\n\r\n{write}", post("POST /request")).as_bytes());
+        assert_eq!(split(&printed).0, 403, "{headers}");
         for line in ["PUT /keys/C", "GET /keys/C", "GET /request/get/C"] {
             assert_eq!(split(&exchange(address, format!("{}\r\n", post(line)).as_bytes())).0, 403, "{line} {headers}");
         }
@@ -174,9 +175,9 @@ fn c1_a_page_cannot_use_a_member_through_its_readers_browser() {
 
 /// Reads as many bytes as `expected` has, and compares them.
 pub fn expect(socket: &mut TcpStream, expected: &str) {
-    let mut said = vec![0; expected.len()];
-    socket.read_exact(&mut said).unwrap();
-    assert_eq!(String::from_utf8_lossy(&said), expected);
+    let mut printed = vec![0; expected.len()];
+    socket.read_exact(&mut printed).unwrap();
+    assert_eq!(String::from_utf8_lossy(&printed), expected);
 }
 
 #[test]
@@ -220,7 +221,7 @@ fn b4_health_and_metrics_are_answered_whatever_else_is_connected() {
 }
 
 #[test]
-fn an_outcome_that_is_not_known_in_time_is_said_to_be_unknown_and_the_node_not_ready() {
+fn timeout_reports_an_unknown_outcome_and_readiness_fails() {
     let mut cluster = Cluster::start(3, "");
     let leader = cluster.leader();
     let address = cluster.http_address(leader);

@@ -76,16 +76,16 @@ fn a_failed_line_of_piped_input_changes_the_exit_code() {
         let text = |bytes| String::from_utf8(bytes).unwrap();
         (text(output.stdout), text(output.stderr), output.status.code().unwrap())
     };
-    let (said, stderr, code) = run(b"nonsense\n");
-    assert!(said.starts_with("Invalid command: there is no \"nonsense\"; `help` lists"), "{said}");
+    let (reported, stderr, code) = run(b"nonsense\n");
+    assert!(reported.starts_with("Invalid command: there is no \"nonsense\"; `help` lists"), "{reported}");
     assert_eq!((stderr.as_str(), code), ("ios: line 1 failed\n", 2));
     // The next lines run all the same. Empty lines are ignored, and lines may end with CR LF.
-    let (said, stderr, code) = run(b"update A\n\r\nupdate A 1\r\nget \xff\nget A\nexit\nupdate A 2\n");
-    let answers: Vec<&str> = said.lines().collect();
-    assert!(matches!(answers[..], [_, "OK", _, "1"]), "{said}");
+    let (reported, stderr, code) = run(b"update A\n\r\nupdate A 1\r\nget \xff\nget A\nexit\nupdate A 2\n");
+    let answers: Vec<&str> = reported.lines().collect();
+    assert!(matches!(answers[..], [_, "OK", _, "1"]), "{reported}");
     assert_eq!((stderr.as_str(), code), ("ios: 2 lines failed, first line 1\n", 2));
-    let (said, _, code) = run(b"lock job -- echo 1; get A\nlock job -- echo 2\nleader job\n");
-    assert_eq!((said.as_str(), code), ("Invalid command: this command needs a line of its own\n2\n", 2));
+    let (reported, _, code) = run(b"lock job -- echo 1; get A\nlock job -- echo 2\nleader job\n");
+    assert_eq!((reported.as_str(), code), ("Invalid command: this command needs a line of its own\n2\n", 2));
     assert_eq!(
         run(b"get A\nget B\n"),
         ("1\nkey not found\n".to_owned(), String::new(), 0),
@@ -189,7 +189,7 @@ fn the_tab_key_completes_keys_folder_by_folder() {
 }
 
 #[test]
-fn a_command_under_a_lock_that_asks_for_the_terminal_gets_an_error_and_is_not_stopped() {
+fn command_under_a_lock_gets_an_error_when_it_reads_the_terminal() {
     let cluster = single();
     let mut lock = cluster.command(&["lock"]);
     lock.args(["job", "--", "sh", "-c", "(read answer < /dev/tty) 2> /dev/null || echo there is no terminal"]);
@@ -400,8 +400,8 @@ fn single_commands_report_their_outcome() {
     assert_eq!(code, 0, "{table}");
     assert!(table.lines().nth(1).is_some_and(|line| line.starts_with("n0") && line.contains("leader")), "{table}");
     let mut typo = cluster.command(&["staus"]);
-    let said = String::from_utf8(typo.output().unwrap().stderr).unwrap();
-    assert!(said.contains("'status'"), "{said}");
+    let reported = String::from_utf8(typo.output().unwrap().stderr).unwrap();
+    assert!(reported.contains("'status'"), "{reported}");
 }
 
 #[test]
@@ -413,20 +413,20 @@ fn a_command_transfers_the_leadership() {
         let output = cluster.command(&[&["transfer"], arguments].concat()).output().unwrap();
         (String::from_utf8(output.stdout).unwrap() + &String::from_utf8(output.stderr).unwrap(), output.status.code())
     };
-    let said = transfer(&["--to", &old.to_string()]);
+    let reported = transfer(&["--to", &old.to_string()]);
     assert!(
-        said.0.contains(&format!("leadership was not transferred: n{old} leads already")) && said.1 == Some(4),
-        "{said:?}"
+        reported.0.contains(&format!("leadership was not transferred: n{old} leads already")) && reported.1 == Some(4),
+        "{reported:?}"
     );
-    let said = transfer(&["--to", "9"]);
-    assert!(said.0.contains("n9 is not a member") && said.1 == Some(4), "{said:?}");
+    let reported = transfer(&["--to", "9"]);
+    assert!(reported.0.contains("n9 is not a member") && reported.1 == Some(4), "{reported:?}");
     cluster.ios(&["put", "k", "v"]);
     assert_eq!(transfer(&["--to", &new.to_string()]), (format!("n{new} leads\n"), Some(0)));
     assert_eq!(cluster.leader(), new);
     // A single follower is enough: it names the leader.
     let follower = cluster.client_address(old).to_string();
-    let said = transfer(&["--endpoints", &follower, "-o", "json"]);
-    assert!(said.0.starts_with("{\"leader\":") && said.1 == Some(0), "{said:?}");
+    let reported = transfer(&["--endpoints", &follower, "-o", "json"]);
+    assert!(reported.0.starts_with("{\"leader\":") && reported.1 == Some(0), "{reported:?}");
     assert_ne!(cluster.leader(), new);
     assert_eq!(cluster.command(&["get", "k"]).output().unwrap().stdout, b"v\n");
 }
@@ -440,10 +440,10 @@ fn the_read_mode_decides_which_member_answers() {
         let get = |read: &str| cluster.command(&["get", "k", "--read", read]).output().unwrap();
         assert_eq!(get("leader").stdout, b"v\n");
         let answer = get("participant");
-        let said = String::from_utf8(answer.stderr).unwrap();
-        assert_eq!(String::from_utf8(answer.stdout).unwrap(), participant, "{said}");
+        let reported = String::from_utf8(answer.stderr).unwrap();
+        assert_eq!(String::from_utf8(answer.stdout).unwrap(), participant, "{reported}");
         assert_eq!(
-            said.contains("this member does not answer participant reads; participant_read = true"),
+            reported.contains("this member does not answer participant reads; participant_read = true"),
             participant.is_empty()
         );
         assert_eq!(answer.status.code(), Some(if participant.is_empty() { 4 } else { 0 }));
@@ -464,15 +464,15 @@ fn an_unreachable_cluster_and_a_lost_quorum_have_different_exit_codes() {
         let output = cluster.command(&["put", "a", "1", "--timeout", "3s"]).output().unwrap();
         (output.status.code().unwrap(), String::from_utf8(output.stderr).unwrap())
     };
-    let (code, said) = put(&cluster);
+    let (code, reported) = put(&cluster);
     // If the last member still led when it got the request, the outcome is unknown.
-    assert!([5, 6].contains(&code), "{said}");
+    assert!([5, 6].contains(&code), "{reported}");
     let output = cluster.command(&["status"]).output().unwrap();
     assert_eq!(output.status.code(), Some(8), "{}", String::from_utf8_lossy(&output.stdout));
     cluster.kill(2);
-    let (code, said) = put(&cluster);
-    assert_eq!(code, 6, "{said}");
-    assert!(said.contains("not done: no member answered in time"), "{said}");
+    let (code, reported) = put(&cluster);
+    assert_eq!(code, 6, "{reported}");
+    assert!(reported.contains("not done: no member answered in time"), "{reported}");
     assert_eq!(cluster.command(&["status"]).output().unwrap().status.code(), Some(6));
 }
 

@@ -92,7 +92,7 @@ fn what_cannot_be_printed_is_an_error() {
 }
 
 #[test]
-fn a_list_longer_than_a_reply_is_whole_at_every_door() {
+fn list_longer_than_a_reply_is_complete_in_every_interface() {
     let cluster = single();
     fill(&cluster);
     let expected: String = (0..KEYS).map(|key| format!("k{key:05}, {key}\n")).collect();

@@ -11,7 +11,7 @@ fn restart(cluster: &mut Cluster, id: u8, level: u8) {
 }
 
 #[test]
-fn a_member_can_go_back_to_the_older_program_until_the_level_is_raised() {
+fn downgrade_works_until_the_level_is_raised() {
     let mut cluster = Cluster::start(3, "[node]\nlevel = 1\n");
     cluster.leader();
     let load = Load::start(&cluster);

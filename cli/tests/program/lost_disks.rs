@@ -76,9 +76,9 @@ fn errors_about_lost_data_end_with_the_command_that_replaces_the_disk() {
     let (lost, _) = lose_follower(&mut cluster);
     let advice = |options: &[&str]| {
         let mut serve = cluster.command(&[&["serve", "--id", &lost.to_string()], options].concat());
-        let said = String::from_utf8(serve.arg("--data").arg(cluster.data(lost)).output().unwrap().stderr).unwrap();
-        let command = said.split_once("can take its place:\n").unwrap_or_else(|| panic!("{said}")).1.trim();
-        assert!(command.ends_with(" --replace"), "{said}");
+        let printed = String::from_utf8(serve.arg("--data").arg(cluster.data(lost)).output().unwrap().stderr).unwrap();
+        let command = printed.split_once("can take its place:\n").unwrap_or_else(|| panic!("{printed}")).1.trim();
+        assert!(command.ends_with(" --replace"), "{printed}");
         command.to_owned()
     };
     assert!(advice(&[]).starts_with(IOS));

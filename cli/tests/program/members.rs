@@ -74,8 +74,8 @@ fn a_cluster_grows_to_five_and_shrinks_to_three_without_its_leader() {
 
     let leader = cluster.leader();
     let leaving = [leader, (leader + 1) % 3];
-    let said = cluster.ios(&["member", "remove", &leaving[0].to_string(), &leaving[1].to_string()]);
-    assert!(said.contains(&format!("n{leader} has handed over the leadership and is removed")), "{said}");
+    let printed = cluster.ios(&["member", "remove", &leaving[0].to_string(), &leaving[1].to_string()]);
+    assert!(printed.contains(&format!("n{leader} has handed over the leadership and is removed")), "{printed}");
     for id in leaving {
         assert_eq!(cluster.wait(id), Some(0));
         cluster.start_member(id);
@@ -125,8 +125,8 @@ fn every_member_moves_to_other_ports() {
     for id in [(leader + 1) % 3, (leader + 2) % 3, leader] {
         let old = [cluster.peer_address(id), cluster.client_address(id)];
         let [peer, client] = old.map(|old| format!("{}:{}", old.ip(), old.port() + 1));
-        let said = cluster.ios(&["member", "move", &id.to_string(), "--peer", &peer, "--client", &client]);
-        assert!(said.contains(&peer) && said.contains(&client), "{said}");
+        let printed = cluster.ios(&["member", "move", &id.to_string(), "--peer", &peer, "--client", &client]);
+        assert!(printed.contains(&peer) && printed.contains(&client), "{printed}");
         cluster.kill(id);
         cluster.edit_config(|text| text.replace(&old[0].to_string(), &peer).replace(&old[1].to_string(), &client));
         cluster.start_member(id);

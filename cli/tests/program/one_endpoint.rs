@@ -36,7 +36,7 @@ fn one_shot_commands_at_a_follower_reach_the_leader() {
 }
 
 #[test]
-fn a_client_that_was_given_one_follower_survives_the_loss_of_that_follower_and_the_leader() {
+fn client_with_one_endpoint_survives_its_loss_and_a_failover() {
     let mut cluster = Cluster::start(3, "");
     let (follower, leader) = follower_and_leader(&cluster);
     let address = cluster.client_address(follower).to_string();

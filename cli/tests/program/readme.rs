@@ -61,7 +61,7 @@ impl Drop for Members {
 }
 
 #[test]
-fn three_machines_are_set_up_and_one_gets_a_new_disk_as_the_operations_page_says() {
+fn operations_page_bootstraps_a_cluster_and_replaces_a_disk() {
     let root = tempfile::tempdir().unwrap();
     let addresses: Vec<String> = (0..3).map(|_| own_address().to_string()).collect();
     let on_this_host = |text: String| {

@@ -20,9 +20,9 @@ fn run(cluster: &Cluster, line: &str) -> (String, i32) {
 
 /// Runs a line that must succeed.
 fn succeed(cluster: &Cluster, line: &str) -> String {
-    let (said, exit) = run(cluster, line);
-    assert_eq!(exit, 0, "{line}: {said}");
-    said
+    let (printed, exit) = run(cluster, line);
+    assert_eq!(exit, 0, "{line}: {printed}");
+    printed
 }
 
 fn recover(cluster: &Cluster, arguments: &str) -> (String, i32) {
@@ -30,12 +30,12 @@ fn recover(cluster: &Cluster, arguments: &str) -> (String, i32) {
 }
 
 /// The commands that a command of Ios prints as the next step.
-fn next(said: &str) -> Vec<&str> {
-    said.lines().filter_map(|line| line.strip_prefix("  ")).collect()
+fn next(printed: &str) -> Vec<&str> {
+    printed.lines().filter_map(|line| line.strip_prefix("  ")).collect()
 }
 
 #[test]
-fn one_of_three_disks_is_left_and_the_doctor_and_the_page_lead_to_a_new_cluster() {
+fn doctor_and_recovery_page_rebuild_a_cluster_from_one_disk() {
     let mut cluster = Cluster::start(3, "");
     cluster.leader();
     cluster.ios(&["put", "greeting", "hello"]);
@@ -55,27 +55,30 @@ fn one_of_three_disks_is_left_and_the_doctor_and_the_page_lead_to_a_new_cluster(
 
     let mut doctor = String::new();
     eventually("the doctor notices that a quorum is lost", || {
-        let said = cluster.command(&["doctor", "--timeout", "1s"]).output().unwrap().stdout;
-        doctor = String::from_utf8(said).unwrap().split("wrong  ").nth(1).unwrap_or_default().to_owned();
+        let printed = cluster.command(&["doctor", "--timeout", "1s"]).output().unwrap().stdout;
+        doctor = String::from_utf8(printed).unwrap().split("wrong  ").nth(1).unwrap_or_default().to_owned();
         doctor.contains("the data of n0,n1 is gone")
     });
     let [first, second] = commands(&doctor)[..] else { panic!("{doctor}") };
     assert!(first.ends_with(&on(2, seal)) && second.ends_with(&on(2, build)), "the page differs: {doctor}");
-    let said = succeed(&cluster, first);
-    assert!(said.contains("n2 is sealed") && next(&said)[0].contains(&data(2)), "{said}");
-    let (said, exit) = run(&cluster, second);
-    assert!(exit == 4 && said.contains("acknowledged writes may be missing, because the disks of n0,n1"), "{said}");
+    let printed = succeed(&cluster, first);
+    assert!(printed.contains("n2 is sealed") && next(&printed)[0].contains(&data(2)), "{printed}");
+    let (printed, exit) = run(&cluster, second);
+    assert!(
+        exit == 4 && printed.contains("acknowledged writes may be missing, because the disks of n0,n1"),
+        "{printed}"
+    );
     assert!(!cluster.root.path().join("recovered.ios").exists());
     let last = on(2, without);
-    let go_on = next(&said)[0];
-    assert!(go_on.ends_with(last.split_once(&config).unwrap().1), "the page differs: {said}");
-    let said = succeed(&cluster, go_on);
-    assert_eq!(next(&said).len(), 3, "a command for each member: {said}");
+    let go_on = next(&printed)[0];
+    assert!(go_on.ends_with(last.split_once(&config).unwrap().1), "the page differs: {printed}");
+    let printed = succeed(&cluster, go_on);
+    assert_eq!(next(&printed).len(), 3, "a command for each member: {printed}");
 
     // The sealed member never starts again.
     let serve = on(2, &format!("{} serve --id 0 --config ios.toml --data /var/lib/ios", IOS));
-    let (said, exit) = run(&cluster, &serve);
-    assert!(exit == 10 && said.contains("the data directory is sealed"), "{said}");
+    let (printed, exit) = run(&cluster, &serve);
+    assert!(exit == 10 && printed.contains("the data directory is sealed"), "{printed}");
     succeed(&cluster, &on(2, moved));
     for id in 0..3 {
         succeed(&cluster, &format!("{} {}", IOS, on(id, restore)));
@@ -92,8 +95,8 @@ fn a_state_is_built_only_from_sealed_disks_and_while_no_other_member_runs() {
     cluster.leader();
     cluster.ios(&["put", "a", "1"]);
     let refused = |cluster: &Cluster, arguments: &str, code: i32, why: &str| {
-        let (said, exit) = recover(cluster, arguments);
-        assert!(exit == code && said.contains(why), "{arguments}: {exit}: {said}");
+        let (printed, exit) = recover(cluster, arguments);
+        assert!(exit == code && printed.contains(why), "{arguments}: {exit}: {printed}");
         assert!(!cluster.root.path().join("new.ios").exists());
     };
     refused(&cluster, "show n1", 2, "is in use by another process");
@@ -107,14 +110,14 @@ fn a_state_is_built_only_from_sealed_disks_and_while_no_other_member_runs() {
     refused(&cluster, "build n1 --to new.ios --accept-loss --dead n0,n2", 4, "n0 at ");
     refused(&cluster, "build n1 --to new.ios --dead n0,n2", 2, "--accept-loss");
     cluster.kill(0);
-    let (said, _) = recover(&cluster, "show n0 n1");
-    assert!(said.contains("nothing acknowledged is missing"), "{said}");
+    let (printed, _) = recover(&cluster, "show n0 n1");
+    assert!(printed.contains("nothing acknowledged is missing"), "{printed}");
     refused(&cluster, "build n0 n1 --to new.ios", 4, "the disk of n0 is not sealed");
     assert_eq!(recover(&cluster, "seal n0").1, 0);
     assert!(succeed(&cluster, &format!("{IOS} inspect n0")).contains(", incarnation 1, sealed\n"));
     assert!(succeed(&cluster, &format!("{IOS} fsck n0")).contains("nothing is wrong"));
     refused(&cluster, "build n0 n0 --to new.ios", 2, "copies of one disk of n0");
-    let (said, exit) = recover(&cluster, "build n0 n1 --to new.ios");
-    assert!(exit == 0 && said.contains("nothing acknowledged is missing"), "{said}");
+    let (printed, exit) = recover(&cluster, "build n0 n1 --to new.ios");
+    assert!(exit == 0 && printed.contains("nothing acknowledged is missing"), "{printed}");
     assert_eq!(restored(1, &cluster.root.path().join("new.ios"), &[]).ios(&["get", "a"]), "1\n");
 }

@@ -38,7 +38,7 @@ fn a_lock_excludes_others_and_its_condition_fails_after_it() {
 }
 
 #[test]
-fn a_short_limit_obtains_a_free_lock_and_leaves_the_queue_of_one_that_is_held() {
+fn short_timeout_gets_a_free_lock_and_leaves_the_queue_of_a_held_one() {
     let (_cluster, store) = one_member();
     let attempt = || store.lock("job").ttl(Duration::from_secs(600)).within(Duration::ZERO).acquire();
     let _held = attempt().unwrap();

@@ -37,7 +37,7 @@ fn an_unread_log_blocks_neither_a_member_nor_its_shutdown() {
 }
 
 #[test]
-fn a_log_reader_that_comes_back_is_told_how_many_lines_are_missing_and_gets_the_last_ones() {
+fn log_counts_the_lines_dropped_during_backpressure() {
     let cluster = Cluster::prepare(1, "");
     let (mut reader, stderr) = full_pipe();
     let mut serve = cluster.command(&["serve", "--log", "trace"]);
@@ -123,7 +123,7 @@ impl SingleMember {
 }
 
 #[test]
-fn a_member_whose_own_name_cannot_be_resolved_yet_is_alive_and_not_ready() {
+fn member_with_an_unresolved_name_is_live_but_not_ready() {
     for (peer, why) in [
         ("not-yet.invalid:7100", "cannot be resolved yet"),
         // Reserved for documentation, so no machine has this address.
@@ -146,7 +146,7 @@ fn a_member_whose_own_name_cannot_be_resolved_yet_is_alive_and_not_ready() {
 }
 
 #[test]
-fn a_member_whose_own_name_is_a_loopback_address_says_that_others_cannot_reach_it() {
+fn member_warns_about_a_loopback_peer_address() {
     let with_others = |peers: &str| {
         SingleMember::new(|single| {
             let own = format!("[[member]]\nid = 0\npeer = \"localhost:{{}}\"\nclient = \"{}\"\n", single.client);
@@ -174,7 +174,7 @@ fn a_member_whose_own_name_is_a_loopback_address_says_that_others_cannot_reach_i
 }
 
 #[test]
-fn a_member_listens_where_it_is_told_to_and_announces_where_others_reach_it() {
+fn listen_addresses_differ_from_advertised_ones() {
     let announced = "[[member]]\nid = 0\npeer = \"192.0.2.1:1\"\nclient = \"192.0.2.1:2\"\nhttp = \"192.0.2.1:3\"\n";
     let [peer, other] = [own_address(), own_address()].map(|address| SocketAddr::from((address, 7100)));
     let from_file = SingleMember::new(|single| {
@@ -196,7 +196,7 @@ fn a_member_listens_where_it_is_told_to_and_announces_where_others_reach_it() {
 }
 
 #[test]
-fn a_member_without_a_configuration_says_that_it_founds_a_cluster_of_its_own() {
+fn member_without_a_configuration_warns_that_it_bootstraps_alone() {
     let root = tempfile::tempdir().unwrap();
     let address = own_address();
     let serve = || {
@@ -210,10 +210,10 @@ fn a_member_without_a_configuration_says_that_it_founds_a_cluster_of_its_own() {
         assert_eq!(member.stop(Signal::TERM).0, Some(0));
         fs::read_to_string(&log).unwrap()
     };
-    let said = "this member founds a new cluster of one";
+    let printed = "this member founds a new cluster of one";
     let first = serve();
-    assert!(first.contains(said) && first.contains("ios serve --id N --config FILE --data DIR"), "{first}");
-    assert!(!serve().contains(said), "the second start finds the cluster");
+    assert!(first.contains(printed) && first.contains("ios serve --id N --config FILE --data DIR"), "{first}");
+    assert!(!serve().contains(printed), "the second start finds the cluster");
 }
 
 /// Of 600 open files, 280 are for clients.

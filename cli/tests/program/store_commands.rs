@@ -34,7 +34,7 @@ fn pipe(cluster: &Cluster, arguments: &[&str], input: &[u8]) -> Output {
 }
 
 #[test]
-fn a_transaction_prints_its_results_and_its_exit_code_tells_whether_its_conditions_held() {
+fn txn_prints_results_and_exits_by_its_conditions() {
     let cluster = start("");
     let text = "if version(a) = 0 then put a 1; incr n else get a; ls";
     check(&cluster, &["txn", text], "true; OK; 1\n", 0);
@@ -52,7 +52,7 @@ fn a_transaction_prints_its_results_and_its_exit_code_tells_whether_its_conditio
 }
 
 #[test]
-fn the_interactive_client_sends_a_line_that_writes_a_key_twice_as_several_requests() {
+fn repl_splits_a_line_that_writes_a_key_twice() {
     let cluster = start("");
     let lines = "put a 1; put a 2; get a; put b 1\ndelete a; put a 3; if value(a) = 3 then put a 4; get a\n\
                  put x 1; put x y; incr x; put z 1\ncount\n";
@@ -139,8 +139,8 @@ fn a_lease_deletes_its_keys_unless_it_is_kept() {
     check(&cluster, &["exists", "kept"], "true\n", 0);
     cluster.ios(&["lease", "revoke", &kept]);
     let output = keeper.wait_with_output().unwrap();
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert_eq!((said, output.status.code()), (format!("ios: lease {kept} has ended or never existed\n"), Some(3)));
+    let printed = String::from_utf8(output.stderr).unwrap();
+    assert_eq!((printed, output.status.code()), (format!("ios: lease {kept} has ended or never existed\n"), Some(3)));
 }
 
 #[test]
@@ -209,8 +209,8 @@ fn a_wrong_file_is_refused_before_anything_is_written() {
         (good.replace("\"revision\":2", "\"revision\":18446744073709551615"), "-:1: a revision can be raised to"),
     ] {
         let output = pipe(&cluster, &["import", "-"], file.as_bytes());
-        let said = String::from_utf8(output.stderr).unwrap();
-        assert!(said.starts_with("ios: nothing was written: ") && said.contains(why), "{said}");
+        let printed = String::from_utf8(output.stderr).unwrap();
+        assert!(printed.starts_with("ios: nothing was written: ") && printed.contains(why), "{printed}");
         assert_eq!(output.status.code(), Some(4));
     }
     check(&cluster, &["count"], "0\n", 0);

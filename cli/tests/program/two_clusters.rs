@@ -116,15 +116,15 @@ fn no_client_mixes_two_clusters() {
 }
 
 #[test]
-fn a_client_that_finds_only_another_cluster_says_so() {
+fn client_reports_a_foreign_cluster() {
     let (mut ours, foreign) = ours_and_foreign();
     (1..3).for_each(|id| ours.kill(id));
     let id = foreign.status(0).unwrap().cluster.unwrap();
-    let said = format!("{} belongs to cluster {id}, which has 1 member", ours.client_address(0));
+    let printed = format!("{} belongs to cluster {id}, which has 1 member", ours.client_address(0));
     for arguments in [&["get", "whose"][..], &["put", "whose", "theirs"], &["transfer"]] {
         let output = command(&ours, arguments, "500ms").output().unwrap();
         let error = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.code() == Some(6) && error.contains(&said), "{output:?}");
+        assert!(output.status.code() == Some(6) && error.contains(&printed), "{output:?}");
         assert!(error.contains("Name endpoints of one cluster only"), "{error}");
     }
     // Restarting the members is enough.

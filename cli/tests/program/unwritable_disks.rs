@@ -24,8 +24,8 @@ fn members_that_all_lost_their_directories_answer_reads_and_refuse_writes() {
         assert_eq!(kept(), "1\n");
         assert_eq!(cluster.ios(&["ls", "--read", "stale"]).lines().count(), 1);
         let refused = cluster.command(&["put", "lost", "2", "--timeout", "2s"]).output().unwrap();
-        let said = String::from_utf8_lossy(&refused.stderr);
-        assert!(!refused.status.success() && (members == 3 || said.contains("disk is full, gone")), "{said}");
+        let printed = String::from_utf8_lossy(&refused.stderr);
+        assert!(!refused.status.success() && (members == 3 || printed.contains("disk is full, gone")), "{printed}");
         let found = doctor(&cluster);
         assert!(found.contains("its data directory is gone") && found.contains("do not stop it"), "{found}");
         assert_eq!(kept(), "1\n");
@@ -50,7 +50,7 @@ fn a_member_that_lost_its_directory_leaves_the_others_healthy() {
 }
 
 #[test]
-fn a_warning_about_a_world_readable_directory_names_the_command_that_protects_it() {
+fn world_readable_directory_is_reported_with_a_fix() {
     let mut cluster = Cluster::prepare(1, "");
     fs::set_permissions(cluster.data(0), Permissions::from_mode(0o755)).unwrap();
     cluster.start_member(0);

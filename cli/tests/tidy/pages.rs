@@ -42,9 +42,9 @@ pub fn recipes(tree: &Tree) -> Vec<String> {
     };
     let mut problems = Vec::new();
     for row in recipes.lines().take_while(|line| !line.starts_with("## ")).filter(|line| line.starts_with("| ")) {
-        let Some((_, places)) = row.trim_matches([' ', '|']).split_once(" | ") else { continue };
+        let Some((_, locations)) = row.trim_matches([' ', '|']).split_once(" | ") else { continue };
         let mut file = None;
-        for name in quoted(places) {
+        for name in quoted(locations) {
             if exists(tree, name) {
                 file = tree.files.get(name).map(|text| (name, text));
             } else if let Some((path, text)) = file

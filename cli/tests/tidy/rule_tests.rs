@@ -127,12 +127,12 @@ fn every_rule_fires() {
         (faults::prototype_faults, "core/tests/golden/f03_a.txt", "So.\n", "golden/f03_a.txt is named after fault 3"),
         (rules::gate, ".ci/run", "cargo test -p iosdb\n", ".ci/run: does not run"),
     ];
-    for (rule, path, text, said) in cases {
+    for (rule, path, text, printed) in cases {
         let problems = check(rule, path, text);
-        assert!(problems.contains(said), "{path} must be told `{said}`, but was told `{problems}`");
+        assert!(problems.contains(printed), "{path} must be told `{printed}`, but was told `{problems}`");
     }
     let fired: Vec<rules::Rule> = cases.iter().map(|(rule, ..)| *rule).collect();
-    for (place, rule) in rules::ALL.iter().enumerate() {
-        assert!(fired.iter().any(|fired| std::ptr::fn_addr_eq(*fired, *rule)), "rule {place} never fires here");
+    for (position, rule) in rules::ALL.iter().enumerate() {
+        assert!(fired.iter().any(|fired| std::ptr::fn_addr_eq(*fired, *rule)), "rule {position} never fires here");
     }
 }

@@ -27,7 +27,7 @@ const HTTP2: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 const PART_OF_HTTP2: usize = 20;
 /// Bytes that a `garbage` connection sends at a time.
 const GARBAGE_SIZE: usize = 4096;
-/// Time limit for connecting, and for the first answer.
+/// Timeout for connecting, and for the first answer.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Each active connection sends once in this many ticks.
 const TICKS: usize = 1000;
@@ -186,15 +186,15 @@ impl ActiveClients {
             1 => (&HTTP2[..PART_OF_HTTP2], Some(handshakes_closed)),
             _ => (&self.range_request[..], None),
         };
-        let place = &mut self.sockets[self.size.garbage + self.size.deaf + number];
+        let slot = &mut self.sockets[self.size.garbage + self.size.deaf + number];
         if let Some(closed) = closed
-            && place.take_if(|socket| !is_open(socket)).is_some()
+            && slot.take_if(|socket| !is_open(socket)).is_some()
         {
             *closed += 1;
         }
-        if place.is_none() {
+        if slot.is_none() {
             let socket = connect(self.targets.etcd).ok();
-            *place = socket.filter(|mut socket| socket.write_all(bytes).is_ok());
+            *slot = socket.filter(|mut socket| socket.write_all(bytes).is_ok());
         }
     }
 }

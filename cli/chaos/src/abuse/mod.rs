@@ -37,10 +37,10 @@ use std::{net::SocketAddr, path::PathBuf};
 
 /// Open files of this process besides the abusive connections.
 const OTHER_FILES: usize = 256;
-/// Time limit for the status of a member.
-const ASK_WITHIN: Span = Span::millis(500);
-/// Time limit for the first leader of a new cluster.
-const FOUNDED_WITHIN: Span = Span::secs(30);
+/// Timeout for the status of a member.
+const STATUS_TIMEOUT: Span = Span::millis(500);
+/// Timeout for the first leader of a new cluster.
+const BOOTSTRAP_TIMEOUT: Span = Span::secs(30);
 /// Memory that a member may need for a connection of a client of etcd, besides unread replies.
 const ETCD_BYTES: usize = 64 << 10;
 /// The same for a reply that is never read: the allocator rounds its length up, and a part waits for the socket.
@@ -127,8 +127,8 @@ fn on_cluster(
     let global = Global { endpoints: endpoints.to_vec(), ..global.clone() };
     write_large(&global).or_else(|failure| check().and(Err(failure)))?;
     let client = leader(endpoints)?;
-    let place = endpoints.iter().position(|endpoint| *endpoint == client.to_string());
-    let etcd = place.and_then(|place| etcd.get(place)).map_or(Ok(client), |address| resolve(address))?;
+    let position = endpoints.iter().position(|endpoint| *endpoint == client.to_string());
+    let etcd = position.and_then(|position| etcd.get(position)).map_or(Ok(client), |address| resolve(address))?;
     let targets = Targets { client, etcd };
     let servers = Servers::find(endpoints);
     let plan = plan(&global, bench);
@@ -156,7 +156,8 @@ fn on_cluster(
 /// Waits for a leader and writes the large value that `deaf` connections request.
 fn write_large(global: &Global) -> Result<(), Failure> {
     let put = encode(&[Operation::put(LARGE_KEY, &vec![b'x'; LARGE])]).expect("it is within the limits");
-    let mut connection = Connection::open(&Global { timeout: global.timeout.max(FOUNDED_WITHIN), ..global.clone() })?;
+    let mut connection =
+        Connection::open(&Global { timeout: global.timeout.max(BOOTSTRAP_TIMEOUT), ..global.clone() })?;
     connection.ask(Access::Write, put)?;
     connection.close();
     Ok(())
@@ -164,10 +165,10 @@ fn write_large(global: &Global) -> Result<(), Failure> {
 
 fn leader(endpoints: &[String]) -> Result<SocketAddr, Failure> {
     let addresses: Vec<SocketAddr> = endpoints.iter().map(|text| resolve(text)).collect::<Result<_, _>>()?;
-    let cluster = find_cluster(endpoints, ASK_WITHIN.times(endpoints.len() as u64));
+    let cluster = find_cluster(endpoints, STATUS_TIMEOUT.times(endpoints.len() as u64));
     let cluster = cluster.map_err(|why| Failure::new(Exit::Unreachable, why.to_string()))?;
     let leads = |address: &SocketAddr| {
-        let status = ask_status(*address, ASK_WITHIN);
+        let status = ask_status(*address, STATUS_TIMEOUT);
         status.is_ok_and(|status| status.leader == Some(status.node) && status.cluster == Some(cluster))
     };
     let leader = addresses.into_iter().find(leads);

@@ -2,7 +2,7 @@
 //!
 //! A temporary cluster runs behind a bottleneck ([`cluster`]). A few clients in a closed loop measure its capacity.
 //! Then each step is an open loop at a multiple of that capacity ([`load`]), while another client refreshes a lease. At
-//! the end the keys are read back, and compared with what the writers were told. [`report`] judges the steps, and
+//! the end the keys are read back, and compared with the outcomes of the writes. [`report`] judges the steps, and
 //! [`plot`] draws them.
 
 mod cluster;
@@ -35,8 +35,8 @@ use std::{
 const LOADS: [f64; 5] = [0.5, 1.0, 2.0, 5.0, 10.0];
 const LEASE_TTL: Duration = Duration::from_secs(10);
 const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
-/// Time limit for an answer without a bottleneck: from a new cluster, and after the last step.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(60);
+/// Timeout for an answer without a bottleneck: from a new cluster, and after the last step.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Args, Clone, Debug)]
 pub struct BenchOverload {
@@ -92,7 +92,7 @@ pub fn overload(global: &Global, bench: &BenchOverload) -> Result<Exit, Failure>
 fn measure(global: &Global, bench: &BenchOverload, cluster: &mut NarrowCluster) -> Result<Report, Failure> {
     let endpoints = cluster.endpoints();
     let store = |timeout| Store::new(&endpoints, timeout).map_err(|error| Failure::system("make a client", error));
-    let (reader, refresher) = (store(ANSWERED_WITHIN)?, store(LEASE_TTL)?);
+    let (reader, refresher) = (store(ANSWER_TIMEOUT)?, store(LEASE_TTL)?);
     reader.put(b"begin", b"").map_err(unanswered)?;
     let mut writers = Writers::new(&endpoints, client_options(global), bench.value_size as usize)?;
     let window = Span::secs(bench.seconds.into());

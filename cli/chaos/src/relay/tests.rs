@@ -1,6 +1,6 @@
 //! Each link condition has its effect, and on one direction only.
 
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "these tests take place in real time")]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "these tests run in real time")]
 
 use super::*;
 use std::time::Instant;

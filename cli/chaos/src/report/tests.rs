@@ -50,7 +50,7 @@ fn a_report_counts_effective_faults_and_names_the_others() {
     let ineffective_faults = ["slow (nothing was sent)", "clock-jump (there is no library)", "flip (not reached)"];
     assert_eq!(report().ineffective_faults(), ineffective_faults);
     let value = report().to_json();
-    assert_eq!((&value["verdict"], &value["faults"][0]["bitten"]), (&"ok".into(), &1.into()));
+    assert_eq!((&value["verdict"], &value["faults"][0]["took_effect"]), (&"ok".into(), &1.into()));
 }
 
 #[test]

@@ -4,11 +4,11 @@ use crate::{assert_success, ios_chaos};
 use serde_json::Value;
 
 #[test]
-fn abusive_clients_barely_slow_down_others_and_the_report_says_how_much() {
+fn report_measures_the_slowdown_by_abusive_clients() {
     let root = tempfile::tempdir().unwrap();
-    let abuse = |crowd: &[&str]| {
+    let abuse = |options: &[&str]| {
         let mut command = ios_chaos("abuse --turns 1 --seconds 3", root.path());
-        command.args(crowd);
+        command.args(options);
         command
     };
     // Generous limits, because the machine may be busy with other tests.

@@ -23,7 +23,7 @@ fn a_short_run_injects_four_faults_and_checks_the_history() {
     assert_eq!((&report["verdict"], &report["seed"], &report["rounds"]), (&"ok".into(), &5.into(), &4.into()));
     for (fault, name) in report["faults"].as_array().unwrap().iter().zip(faults.split(',')) {
         assert_eq!(
-            (&fault["name"], &fault["tried"], &fault["bitten"]),
+            (&fault["name"], &fault["tried"], &fault["took_effect"]),
             (&name.into(), &1.into(), &1.into()),
             "{stderr}"
         );
@@ -48,7 +48,7 @@ fn a_short_run_injects_four_faults_and_checks_the_history() {
     };
     let lie: String = text.lines().map(|line| lied(line) + "\n").collect();
     assert_ne!(lie, text);
-    assert!(!judge(&lie.parse().unwrap()).is_ok(), "a write that took effect was said not to be done");
+    assert!(!judge(&lie.parse().unwrap()).is_ok(), "a write that took effect was reported as not done");
 }
 
 #[test]

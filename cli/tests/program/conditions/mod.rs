@@ -138,7 +138,7 @@ fn a_disk_that_refuses_writes() {
 }
 
 #[test]
-fn a_leader_whose_disk_hangs_hands_over_and_serves_its_clients_through_the_others() {
+fn leader_with_a_stalled_disk_steps_down_and_forwards_requests() {
     let cluster = on_faulty_disks(3, "");
     let id = cluster.leader();
     // Only writes of the log hang, so the probe of the directory cannot tell.
@@ -280,7 +280,7 @@ fn a_full_store_has_an_alarm_that_clears_itself() {
 }
 
 #[test]
-fn a_store_that_refuses_a_write_is_logged_even_if_it_is_full_only_for_a_moment() {
+fn briefly_exceeded_quota_is_logged() {
     let cluster = Cluster::start(1, "[node]\nmax_state_bytes = 100\n");
     cluster.ios(&["put", "a", "1"]);
     let refused = etcd(&cluster, 0, "kv/put", &json!({"key": "Yg=="}));
@@ -290,7 +290,7 @@ fn a_store_that_refuses_a_write_is_logged_even_if_it_is_full_only_for_a_moment()
 }
 
 #[test]
-fn an_alarm_that_an_operator_raises_holds_at_all_members_and_after_a_restart() {
+fn manual_alarm_is_replicated_and_durable() {
     let mut cluster = Cluster::start(2, "");
     cluster.ios(&["put", "a", "1"]);
     let alarm = json!([{"memberID": "9", "alarm": "NOSPACE"}]);
