@@ -11,7 +11,6 @@ pub mod guard;
 pub mod oracle;
 pub mod outcome;
 pub mod planted;
-pub mod recipes;
 pub mod report;
 pub mod scenario;
 pub mod shrink;

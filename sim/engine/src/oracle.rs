@@ -71,7 +71,8 @@ oracles! {
     /// A watch gets every event of its keys once and in order, all events of a revision together, and learns of
     /// progress only with or after the events before it. It ends only if events that it lacks are compacted.
     Watch = "watch",
-    /// At most one client believes that it holds a lock, its lease lasts as long as it was told, and tokens grow.
+    /// A lock, an election or a semaphore has no more holders than permits, a lease lasts as long as its holder
+    /// believes, tokens grow, a release leaves no key, and observers see the leaders in order.
     Lock = "lock",
     /// A request takes effect as a whole or not at all, the keys of a lease are deleted together at the log time that
     /// the lease was given, and a read at an earlier revision returns the state of that time.

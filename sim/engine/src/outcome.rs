@@ -274,7 +274,7 @@ counters! {
     WatchEvents: Protocol = "watch_events",
     /// Watches that ended because events they lacked were compacted.
     WatchesCompacted: Protocol = "watches_compacted",
-    /// How often a client got the lock.
+    /// How often a client got the lock, the leadership or a permit.
     LocksTaken: Protocol = "locks_taken",
     /// Reads of accounts as they were at an earlier revision.
     OldReads: Protocol = "old_reads",

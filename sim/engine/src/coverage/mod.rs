@@ -116,6 +116,22 @@ marks! {
     MemberLeft = "member_left",
     /// None of the disks that founded a cluster of several members is left in it.
     AllFoundersLeft = "all_founders_left",
+    /// Several clients hold permits of a semaphore at once.
+    PermitsShared = "permits_shared",
+    /// The winner of an election replaces its value.
+    Proclaimed = "proclaimed",
+    /// A new value of the winner of an election is refused.
+    ProclamationRefused = "proclamation_refused",
+    /// An observer reports the winner of an election.
+    LeaderObserved = "leader_observed",
+    /// The holder of a claim misses the answer to a refresh.
+    ClaimInDoubt = "claim_in_doubt",
+    /// A holder loses its claim before it releases it.
+    ClaimLost = "claim_lost",
+    /// A waiter for a claim times out.
+    ClaimGivenUp = "claim_given_up",
+    /// The watch of a waiter or an observer ends, because the history is compacted.
+    RecipeWatchCompacted = "recipe_watch_compacted",
 }
 
 /// Marks a situation as reached if the condition holds.

@@ -461,6 +461,9 @@ impl Builder {
                 self.resumed(at, self.nodes + client);
                 self.plain(at, Some(self.nodes + client), "crashes", 1, event.to_string());
             }
+            TraceEvent::Claim { client, label, .. } => {
+                self.plain(at, Some(self.nodes + client), label, 2, event.to_string());
+            }
             TraceEvent::Disconnected { client } => {
                 self.plain(at, Some(self.nodes + client), "disconnected", 1, event.to_string());
             }

@@ -145,11 +145,7 @@ pub(super) fn workload(draw: &mut Draw, cluster: &Cluster, run: Span) -> Workloa
         value: draw.log(1, 200) as u32,
         think: (Span::ZERO, Span(two_digits(think))),
         in_flight: in_flight as u8,
-        watches: 0,
-        lockers: 0,
-        lease: Span::ZERO,
-        tokens: true,
-        tellers: 0,
+        ..Workload::default()
     }
 }
 

@@ -50,6 +50,8 @@ pub(crate) enum Aside {
     Upgrades,
     /// Whether resources are tight, and how.
     Overload,
+    /// What lockers claim, and who observes them.
+    Claims,
 }
 
 /// Integer draws from one sequence.

@@ -79,6 +79,7 @@ mod tests {
         "ops",
         "think",
         "tellers",
+        "observers",
         "lease",
     ];
 

@@ -23,7 +23,7 @@ mod repairs;
 mod single_faults;
 mod spared_core;
 
-use crate::scenario::{Action, Cluster, Line, Order, Scenario, Workload};
+use crate::scenario::{Action, ClaimKind, Cluster, Line, Order, Scenario, Workload};
 use changes::changes;
 use cluster::{clocks, cluster, disk, links, workload};
 use contested_index::contested_index;
@@ -189,6 +189,9 @@ fn swarm(draw: &mut Draw, seed: u64) -> Scenario {
     }
     scenario.workload.tellers = tellers(&mut Draw::aside(seed, Aside::Tellers));
     limit_locks(&mut scenario, leased || kinds.clock_jumps);
+    if scenario.workload.lockers > 0 {
+        claims(&mut Draw::aside(seed, Aside::Claims), calm, &mut scenario.workload);
+    }
     scenario.liveness = liveness(draw, &scenario.cluster);
     if draw.coin() {
         scenario.cluster.before_force = draw.log(1, 8) as u32;
@@ -257,6 +260,19 @@ fn kinds(draw: &mut Draw, calm: bool, leased: bool) -> Kinds {
 fn watches_and_locks(draw: &mut Draw, workload: &mut Workload) {
     workload.watches = if draw.coin() { draw.range(1, 4) as u8 } else { 0 };
     workload.lockers = if draw.one_in(3) { draw.range(1, 4) as u8 } else { 0 };
+}
+
+fn claims(draw: &mut Draw, calm: bool, workload: &mut Workload) {
+    workload.claim = match draw.range(0, 11) {
+        0..4 => ClaimKind::Lock,
+        4..8 => ClaimKind::Election,
+        8..11 => ClaimKind::Semaphore(draw.range(2, 3) as u8),
+        _ => ClaimKind::Lease,
+    };
+    // A semaphore needs more lockers than permits, or nobody waits.
+    workload.lockers = workload.lockers.max(workload.claim.permits() * 2 - 1);
+    workload.observers = if workload.claim == ClaimKind::Election { draw.range(0, 2) as u8 } else { 0 };
+    workload.claim_faults = !calm && !draw.one_in(3);
 }
 
 fn tellers(draw: &mut Draw) -> u8 {
@@ -529,6 +545,11 @@ pub(super) mod tests {
         "load writes=",
         " over=",
         "narrow n",
+        "claim=election",
+        "claim=semaphore:",
+        "claim=lease",
+        "observers=",
+        "claim_faults=on",
     ];
 
     #[test]

@@ -1,6 +1,6 @@
 //! Directives of the form `name key=value ...`. One table for each record serves parsing, printing and suggestions.
 
-use super::{Cluster, Disk, Links, Processor, Workload};
+use super::{ClaimKind, Cluster, Disk, Links, Processor, Workload};
 use crate::scenario::faults::Writes;
 use iosdb_core::{
     configuration::Lease,
@@ -128,6 +128,28 @@ impl Value for Seal {
         match self {
             Seal::Lazy => "lazy".into(),
             Seal::Eager => "eager".into(),
+        }
+    }
+}
+
+impl Value for ClaimKind {
+    fn read(text: &str) -> Result<Self, String> {
+        match (text, text.strip_prefix("semaphore:").map(str::parse)) {
+            ("lock", _) => Ok(ClaimKind::Lock),
+            ("election", _) => Ok(ClaimKind::Election),
+            ("lease", _) => Ok(ClaimKind::Lease),
+            (_, Some(Ok(permits @ 1..))) => Ok(ClaimKind::Semaphore(permits)),
+            _ => {
+                Err(format!("\"{text}\" is none of lock, election, lease and semaphore:PERMITS with 1 to 255 permits"))
+            }
+        }
+    }
+    fn write(&self) -> String {
+        match self {
+            ClaimKind::Lock => "lock".into(),
+            ClaimKind::Election => "election".into(),
+            ClaimKind::Semaphore(permits) => format!("semaphore:{permits}"),
+            ClaimKind::Lease => "lease".into(),
         }
     }
 }
@@ -262,6 +284,9 @@ record! { Workload {
     "in_flight" => in_flight;
     "watches" => watches;
     "lockers" => lockers;
+    "claim" => claim;
+    "observers" => observers;
+    "claim_faults" => claim_faults;
     "lease" => lease;
     "tokens" => tokens;
     "tellers" => tellers;

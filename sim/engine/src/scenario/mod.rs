@@ -41,7 +41,7 @@ pub use argument::{ClientId, Flap, Lasting, Target};
 pub use event::{EventKind, MessageKind};
 pub use faults::Action;
 pub use fields::Percent;
-pub use operation::{Operation, Verb, Workload};
+pub use operation::{ClaimKind, Operation, Verb, Workload};
 pub use order::{Order, RankedBy};
 pub use parse::ParseError;
 pub use plan::{Condition, End, Line, MessageFate, Override, SyncFate, Trigger, Who};

@@ -97,14 +97,37 @@ pub struct Workload {
     pub in_flight: u8,
     /// The number of watches that each client holds.
     pub watches: u8,
-    /// The number of clients that take turns with a lock.
+    /// The number of clients that take turns with a claim.
     pub lockers: u8,
+    pub claim: ClaimKind,
+    /// The number of clients that observe the holder, if there are lockers.
+    pub observers: u8,
+    /// Whether recipes meet faults of their own: wrong clocks, early timeouts, refused values and compacted watches.
+    pub claim_faults: bool,
     /// Unless it is zero, the first holder of the lock keeps it for the whole run, on a lease with this time to live.
     pub lease: Span,
     /// Whether holders of the lock write with their fencing tokens.
     pub tokens: bool,
     /// The number of clients that move money between accounts.
     pub tellers: u8,
+}
+
+/// What lockers claim: `lock`, `election`, `semaphore:PERMITS` or `lease`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ClaimKind {
+    Lock,
+    /// A lock whose holder also proclaims values.
+    Election,
+    Semaphore(u8),
+    /// Only a lease, which excludes nobody.
+    Lease,
+}
+
+impl ClaimKind {
+    /// The number of clients that may hold a key of the claim at once.
+    pub fn permits(self) -> u8 {
+        if let ClaimKind::Semaphore(permits) = self { permits } else { 1 }
+    }
 }
 
 impl Default for Workload {
@@ -123,6 +146,9 @@ impl Default for Workload {
             in_flight: 1,
             watches: 0,
             lockers: 0,
+            claim: ClaimKind::Lock,
+            observers: 0,
+            claim_faults: false,
             lease: Span::ZERO,
             tokens: true,
             tellers: 0,

@@ -184,7 +184,7 @@ impl Narrator {
             TraceEvent::Begun { .. }
             | TraceEvent::Ended { .. }
             | TraceEvent::ClientNoted { .. }
-            | TraceEvent::Lock { .. }
+            | TraceEvent::Claim { .. }
             | TraceEvent::ClientCrashed { .. } => self.client(event),
             other => fault(other),
         }
@@ -242,7 +242,7 @@ impl Narrator {
                     "c{client}'s process dies with all pending operations, and a new one replaces it."
                 ));
             }
-            TraceEvent::Lock { client, text } if self.in_detail => return Some(format!("c{client} {text}.")),
+            TraceEvent::Claim { client, text, .. } if self.in_detail => return Some(format!("c{client} {text}.")),
             TraceEvent::ClientNoted { note: ClientNote::Retried { .. }, .. } => self.summary.retries += 1,
             _ => {}
         }

@@ -1,7 +1,7 @@
 //! A simulated client: the real client state machine, its connections and its pending operations.
 
 use super::{
-    claims::SimClaim,
+    claims::Recipes,
     event_queue::Handle,
     item::{Item, Life},
     tellers::Teller,
@@ -50,10 +50,7 @@ pub struct SimClient {
     pub watches: BTreeMap<WatchId, SimWatch>,
     /// The number of watches begun, over all incarnations.
     pub watches_begun: u64,
-    /// The current claim to the lock.
-    pub claim: Option<SimClaim>,
-    /// The number of claims begun, over all incarnations.
-    pub claims_begun: u64,
+    pub recipes: Recipes,
     pub teller: Teller,
 }
 

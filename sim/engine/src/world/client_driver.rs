@@ -7,6 +7,7 @@
 
 use super::{
     Phase, World,
+    claims::Recipes,
     client::{Call, Connection, Origin, Record, SimClient, asked, encode, past},
     driver::request_key,
     event_queue::Class,
@@ -66,8 +67,7 @@ impl World {
                 fresh: 0,
                 watches: BTreeMap::new(),
                 watches_begun: 0,
-                claim: None,
-                claims_begun: 0,
+                recipes: Recipes::default(),
                 teller: Teller::default(),
             });
             self.begin_watches(name);

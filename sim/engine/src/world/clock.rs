@@ -85,7 +85,8 @@ impl Clock {
         (self.since + Span(span)).max(now)
     }
 
-    fn at(&self, now: Time) -> Time {
+    /// The local time, without the guarantee that readings increase.
+    pub fn at(&self, now: Time) -> Time {
         let elapsed = now.since(self.since).0;
         // For the first hours 64 bits suffice, and they are several times faster.
         let span = match elapsed.checked_mul(self.rate) {

@@ -184,7 +184,7 @@ impl World {
     /// Whether all events have reached the watches, and nothing is left of any claim. Once clients have fallen silent,
     /// they take no events, and a late copy of a request may still change the store.
     fn is_all_told(&self) -> bool {
-        self.settled.is_some() || self.late_watchers().next().is_none() && !self.has_claims()
+        self.settled.is_some() || self.late_watchers().next().is_none() && self.unfinished_claims().is_none()
     }
 
     /// Whether all core members have the same commit index and have executed the same, some time after the clients'
@@ -253,8 +253,8 @@ impl World {
                 text.push_str(&format!(" c{} still has {} new operations to complete;", client.name, client.fresh));
             }
         }
-        if self.has_claims() {
-            text.push_str(" a claim to the lock, or a key of one, is left;");
+        if let Some(unfinished) = self.unfinished_claims() {
+            text.push_str(&format!(" {unfinished};"));
         }
         for name in self.late_watchers() {
             text.push_str(&format!(" c{name} still lacks events of its watches;"));

@@ -20,7 +20,7 @@
 //! | `extents` | the contents of a file on a simulated disk |
 //! | [`process`], `driver` | members, and the loop around one step of a node |
 //! | [`client`], `client_driver` | clients, and the loop around one step of a client |
-//! | `watches`, `claims` | clients that watch keys, and clients that take a lock |
+//! | `watches`, `claims` | clients that watch keys, and clients with locks, elections and semaphores |
 //! | `subject` | clients of a service other than the store |
 //! | `frames` | messages encoded as bytes, intact and damaged |
 //! | `notes` | counters of the trace events that nodes report |
@@ -88,7 +88,7 @@ use crate::{
 };
 use availability::Availability;
 use backups::BackupCopy;
-use claims::Lock;
+use claims::ClaimLog;
 use client::{Connection, Record, SimClient};
 use event_queue::{Class, EventQueue};
 use fault_budget::FaultBudget;
@@ -162,7 +162,7 @@ pub struct World {
     records: Vec<Record>,
     /// What watches must report.
     past: Past,
-    lock: Lock,
+    claim_log: ClaimLog,
     ledger: Ledger,
     /// The backup that an operator copies.
     copy: BackupCopy,
@@ -296,7 +296,7 @@ impl World {
         (self.resources, self.overload) = (Resources::new(scenario), Overload::new(scenario));
         self.records.clear();
         self.past = Past::default();
-        self.lock = Lock::default();
+        self.claim_log = ClaimLog::default();
         self.ledger = Ledger::default();
         self.copy = BackupCopy::default();
         self.read_early = None;

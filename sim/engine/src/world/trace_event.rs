@@ -316,9 +316,11 @@ pub enum TraceEvent {
         client: u8,
         node: NodeId,
     },
-    /// A client takes, uses or loses the lock.
-    Lock {
+    /// A client obtains, uses or loses a claim, or observes a leader.
+    Claim {
         client: u8,
+        /// A word or two for diagrams.
+        label: &'static str,
         /// The rest of a sentence that begins with the client.
         text: String,
     },

@@ -5,7 +5,7 @@
 //! comparison covers all guarantees: order, no repetition, no gap, whole revisions, and no progress ahead of an event.
 //! The changes themselves must fit together: each one replaces the entry that the one before has written.
 
-use super::{World, claims::is_of_lock, event_queue::Class, item::Item, tellers::is_of_tellers};
+use super::{World, claims::is_claim_key, event_queue::Class, item::Item, tellers::is_of_tellers};
 use crate::{choice::Stream, oracle::Oracle, outcome::Counter};
 use bytes::Bytes;
 use iosdb_checker::history::{self, LeftOut};
@@ -108,7 +108,7 @@ impl Past {
             let version = before.as_ref().map_or(0, |before| before.marks.version) + 1;
             change.before == before && (change.deleted || change.after.marks.version == version)
         });
-        if is_of_lock(&change.after.key) || is_of_tellers(&change.after.key) {
+        if is_claim_key(&change.after.key) || is_of_tellers(&change.after.key) {
             self.left_out.add(history::store::changes(change.revision), change.before.is_some(), !change.deleted);
         }
         self.changes.push(change);
@@ -185,7 +185,7 @@ impl World {
 
     fn record_events(&mut self, id: NodeId, events: &[u8]) {
         for event in List::<Event<'_>>::new(events).items() {
-            self.check_lock(event.pair.key, (!event.deleted).then_some(event.pair.value));
+            self.check_claim_change(&event);
             if !self.past.record(Change::of(event)) {
                 let text = format!("{id} reports {event:?}, which does not follow from the changes before");
                 return self.report_violation(Oracle::Watch, text);

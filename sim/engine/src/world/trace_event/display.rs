@@ -56,7 +56,7 @@ impl fmt::Display for TraceEvent {
             | TraceEvent::Called { .. }
             | TraceEvent::Connected { .. }
             | TraceEvent::Broken { .. }
-            | TraceEvent::Lock { .. }
+            | TraceEvent::Claim { .. }
             | TraceEvent::ClientCrashed { .. }
             | TraceEvent::Disconnected { .. } => self.write_client(f),
             TraceEvent::Acted { .. }
@@ -171,7 +171,7 @@ impl TraceEvent {
             TraceEvent::Called { client, node } => write!(f, "c{client} calls {node}"),
             TraceEvent::Connected { client, node } => write!(f, "c{client} is connected to {node}"),
             TraceEvent::Broken { client, node } => write!(f, "c{client} has lost its connection to {node}"),
-            TraceEvent::Lock { client, text } => write!(f, "c{client} {text}"),
+            TraceEvent::Claim { client, text, .. } => write!(f, "c{client} {text}"),
             TraceEvent::ClientCrashed { client } => write!(f, "c{client} crashes"),
             TraceEvent::Disconnected { client } => write!(f, "c{client} is disconnected"),
             other => unreachable!("{other:?} is about no client"),

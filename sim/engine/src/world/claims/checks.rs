@@ -1,0 +1,181 @@
+//! The rules for claims, checked against what applications believe and against the changes of the store.
+//!
+//! - No more clients believe at the same moment that they hold a claim than there are permits.
+//! - The key of a holder lasts as long as the holder believes, and is gone once its release is acknowledged.
+//! - Tokens grow from holder to holder, and no write of an earlier holder follows one of a later holder.
+//! - The value of a leader never goes back to an earlier one.
+//! - An observer reports only states of the election that existed, in their order, and the last one in the end.
+
+use super::{GUARDED, QUEUE};
+use crate::{coverage::sometimes, oracle::Oracle, outcome::Counter, scenario::ClaimKind, world::World};
+use bytes::Bytes;
+use iosdb_core::ids::Revision;
+use iosdb_store::{
+    Event,
+    recipes::{Fence, Holding, Leader},
+};
+use std::collections::BTreeMap;
+
+/// What applications believe about their claims, and what the store has executed.
+#[derive(Debug)]
+pub struct ClaimLog {
+    /// The last report to each holder, until it stops or dies.
+    holders: BTreeMap<u8, Holding>,
+    last_token: Revision,
+    /// The highest token in the guarded key.
+    last_write: u64,
+    /// The keys of the queue with their values, oldest first.
+    queue: Vec<Leader>,
+    /// Every state that the head of the queue has had.
+    leaders: Vec<Option<Leader>>,
+    observers: BTreeMap<u8, Observed>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Observed {
+    /// The first index in `leaders` that the observer may still report.
+    index: usize,
+    has_reported: bool,
+}
+
+impl Default for ClaimLog {
+    fn default() -> Self {
+        let (holders, observers) = (BTreeMap::new(), BTreeMap::new());
+        Self { holders, last_token: Revision(0), last_write: 0, queue: Vec::new(), leaders: vec![None], observers }
+    }
+}
+
+impl ClaimLog {
+    pub(super) fn is_holder(&self, name: u8) -> bool {
+        self.holders.contains_key(&name)
+    }
+
+    /// The new process of a client must not report an earlier state than the process before it.
+    pub(super) fn begin_observing(&mut self, name: u8) {
+        self.observers.entry(name).or_insert(Observed { index: 0, has_reported: false }).has_reported = false;
+    }
+
+    pub(super) fn has_stale_observer(&self) -> bool {
+        self.observers.values().any(|seen| !seen.has_reported || self.leaders.get(seen.index) != self.leaders.last())
+    }
+
+    /// Applies a change to the queue. Returns the value that it replaces.
+    fn record(&mut self, Event { pair, deleted, .. }: &Event<'_>) -> Option<Bytes> {
+        let value = Bytes::copy_from_slice(pair.value);
+        let replaced = match self.queue.iter().position(|entry| entry.fence.key == pair.key) {
+            Some(index) if !deleted => Some(std::mem::replace(&mut self.queue[index].value, value)),
+            Some(index) => Some(self.queue.remove(index).value),
+            None => {
+                let fence = Fence { key: Bytes::copy_from_slice(pair.key), token: pair.marks.created };
+                self.queue.extend((!deleted).then_some(Leader { fence, value }));
+                None
+            }
+        };
+        if self.leaders.last().and_then(Option::as_ref) != self.queue.first() {
+            self.leaders.push(self.queue.first().cloned());
+        }
+        replaced
+    }
+}
+
+impl World {
+    /// A client learns that it holds its claim. Returns whether it did not hold it before.
+    pub(super) fn check_holder(&mut self, name: u8, holding: Holding) -> bool {
+        self.outcome.checks.count(Oracle::Lock);
+        let (now, kind, log) = (self.now(), self.scenario.workload.claim, &mut self.claim_log);
+        let token = holding.fence.as_ref().map(|fence| fence.token);
+        let is_new = log.holders.insert(name, holding.clone()).is_none_or(|before| before.fence != holding.fence);
+        let Some(token) = token else { return is_new };
+        let others = log.holders.iter().filter(|(other, holding)| **other != name && holding.until > now);
+        let (count, last_token) = (others.clone().count(), log.last_token);
+        if count >= usize::from(kind.permits()) {
+            let others: String =
+                others.map(|(other, holding)| format!(", and c{other} does so until {}", holding.until)).collect();
+            self.report_violation(Oracle::Lock, format!("c{name} holds {}{others}", object(kind)));
+        } else if is_new && kind.permits() == 1 && token <= last_token {
+            self.report_violation(Oracle::Lock, format!("c{name} gets the token {token} after {last_token}"));
+        } else if is_new {
+            self.claim_log.last_token = token;
+            self.outcome.counters.count(Counter::LocksTaken);
+            sometimes!(self.outcome, PermitsShared, count > 0);
+            self.trace_claim(name, "holds", || format!("gets {}, with the token {token}", object(kind)));
+        }
+        is_new
+    }
+
+    pub(super) fn stop_holding(&mut self, name: u8) {
+        if let Some(Fence { token, .. }) = self.claim_log.holders.remove(&name).and_then(|holding| holding.fence) {
+            let object = object(self.scenario.workload.claim);
+            let text = || format!("knows that it does not hold {object} with the token {token} any more");
+            self.trace_claim(name, "stops holding", text);
+        }
+    }
+
+    /// The store has answered the revocation of a claim's lease.
+    pub(super) fn check_released(&mut self, name: u8, fence: &Fence) {
+        if self.claim_log.queue.iter().any(|entry| entry.fence == *fence) {
+            let text = format!("c{name} has released its claim, and the key with the token {} is left", fence.token);
+            self.report_violation(Oracle::Lock, text);
+        }
+    }
+
+    pub(super) fn check_observed(&mut self, name: u8, leader: Option<Leader>) {
+        self.outcome.checks.count(Oracle::Lock);
+        let ClaimLog { observers, leaders, .. } = &mut self.claim_log;
+        let seen = observers.get_mut(&name).expect("only observers report leaders");
+        let describe = || match &leader {
+            Some(Leader { fence, value }) => {
+                format!("the leader with the token {} and the value \"{}\"", fence.token, value.escape_ascii())
+            }
+            None => "no leader".to_owned(),
+        };
+        let Some(skipped) = leaders[seen.index..].iter().position(|state| *state == leader) else {
+            let text = format!("c{name} observes {}, which was not so since its last report", describe());
+            return self.report_violation(Oracle::Lock, text);
+        };
+        *seen = Observed { index: seen.index + skipped, has_reported: true };
+        sometimes!(self.outcome, LeaderObserved, leader.is_some());
+        self.trace_claim(name, "observes", || format!("observes {}", describe()));
+    }
+
+    /// A change of the store, when the first member executes it.
+    pub(in crate::world) fn check_claim_change(&mut self, event: &Event<'_>) {
+        let (now, key, written) = (self.now(), event.pair.key, number(event.pair.value).filter(|_| !event.deleted));
+        if let Some(token) = written.filter(|_| key == GUARDED) {
+            let last = std::mem::replace(&mut self.claim_log.last_write, token);
+            if token < last {
+                let text = format!("the write \"guarded = {token}\" takes effect after \"guarded = {last}\"");
+                self.report_violation(Oracle::Lock, text);
+            }
+        }
+        if !key.starts_with(QUEUE) {
+            return;
+        }
+        let replaced = self.claim_log.record(event).and_then(|value| number(&value));
+        if let Some((value, before)) = written.zip(replaced).filter(|(value, before)| value < before) {
+            self.report_violation(Oracle::Lock, format!("the value of a leader goes back from {before} to {value}"));
+        }
+        let holder = self.claim_log.holders.iter().find(|(_, holding)| {
+            event.deleted && holding.until > now && holding.fence.as_ref().is_some_and(|fence| fence.key == key)
+        });
+        if let Some((name, Holding { until, .. })) = holder {
+            let object = object(self.scenario.workload.claim);
+            let text = format!("the key of c{name} is gone, and c{name} holds {object} until {until}");
+            self.report_violation(Oracle::Lock, text);
+        }
+    }
+}
+
+/// What a holder holds.
+fn object(kind: ClaimKind) -> &'static str {
+    match kind {
+        ClaimKind::Lock => "the lock",
+        ClaimKind::Election => "the leadership",
+        ClaimKind::Semaphore(_) => "a permit",
+        ClaimKind::Lease => "a lease",
+    }
+}
+
+fn number(value: &[u8]) -> Option<u64> {
+    str::from_utf8(value).ok()?.parse().ok()
+}

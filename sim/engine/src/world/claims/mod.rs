@@ -1,0 +1,439 @@
+//! Clients that take turns with a lock, leadership or the permits of a semaphore, and clients that observe the leader.
+//!
+//! They run the real recipes on the real client. The holder of a lock writes with its fencing token, and a leader also
+//! proclaims growing numbers. [`checks`] has the rules. Once the cluster has healed, holders release at once. A waiter
+//! must then get its turn unless its requests keep failing, so a lost wake-up violates liveness.
+
+mod checks;
+#[cfg(test)]
+mod tests;
+
+pub use checks::ClaimLog;
+
+use super::{Phase, World, clock::Clock, event_queue::Class, item::Item, trace_event::TraceEvent};
+use crate::{
+    choice::Stream,
+    coverage::{Mark, sometimes},
+    oracle::Oracle,
+    scenario::ClaimKind,
+};
+use bytes::Bytes;
+use iosdb_core::{
+    client::{Ask, ClientInput, ClientOutput, OperationId, Outcome, WatchEnd, WatchId, WhyNotDone, WhyUnknown},
+    ids::NodeId,
+    message::Refusal,
+    time::{Span, Time},
+};
+use iosdb_store::{
+    List, Operation, Transaction,
+    codec::encode_list,
+    recipes::{Claim, ClaimOptions, End, Fence, Holding, Observer, Recipe, RecipeInput, RecipeOutput, Report, Target},
+};
+
+/// The name of the lock, election or semaphore.
+const NAME: &str = "lock";
+/// The keys of its queue begin with this.
+const QUEUE: &[u8] = b"lock/";
+/// The key that holders write.
+const GUARDED: &[u8] = b"guarded";
+/// Each recipe numbers its operations and watches within a range of this size, and is known by the first number.
+const RANGE: u64 = 1 << 20;
+/// The first range belongs to a client's observer. Those of its claims follow.
+const OBSERVER: u64 = 1 << 40;
+/// The operation number of a holder's own writes, within the range of its claim. Nobody waits for their outcome.
+const WRITE: u64 = RANGE - 1;
+/// The longest time to live of a claim's lease.
+pub const LEASE_MAX: Span = Span::millis(1500);
+/// The rate error of a client's clock with `claim_faults=on`, in parts per million. Recipes tolerate a difference of
+/// 1 %, and the clocks of members use the rest.
+const SKEW: i64 = 9000;
+/// In a healed cluster, a waiter gives up after so many failed requests. Its lease may be shorter than a round trip.
+const FAILURES_MAX: u8 = 4;
+
+/// Whether only claims and holders write this key.
+pub fn is_claim_key(key: &[u8]) -> bool {
+    key == GUARDED || key.starts_with(QUEUE)
+}
+
+/// The recipes of one client.
+#[derive(Debug, Default)]
+pub struct Recipes {
+    claim: Option<SimClaim>,
+    /// The number of claims begun, over all incarnations.
+    begun: u64,
+    observer: Option<Running<Observer>>,
+}
+
+/// A recipe with its clock and its timer.
+#[derive(Debug)]
+struct Running<R> {
+    recipe: R,
+    clock: Clock,
+    /// The deadline for which a timer was set last.
+    timer: Option<Time>,
+}
+
+#[derive(Debug)]
+struct SimClaim {
+    running: Running<Claim>,
+    /// The first number of its range.
+    id: u64,
+    ttl: Span,
+    /// How long the application holds it.
+    hold_time: Span,
+    /// Its key, from the first time that it is held.
+    fence: Option<Fence>,
+    /// When it ended, on its own clock.
+    ended: Option<Time>,
+    /// Requests that have failed since the cluster healed.
+    failures: u8,
+}
+
+/// An event for a recipe of a client.
+#[derive(Clone, Debug)]
+pub enum ClaimStep {
+    Begin,
+    /// An input for the recipe whose range begins at this number.
+    Input(u64, RecipeInput),
+    /// The holder writes with its token.
+    Write(Fence),
+    /// The client compacts the history of the store, which may end the watches of others.
+    Compact,
+    /// A write of a recipe is sent after the recipe has learned that its outcome is unknown.
+    LateWrite(Bytes),
+}
+
+impl<R: Recipe> Running<R> {
+    fn new(recipe: R, skew: i64) -> Self {
+        Self { recipe, clock: Clock::new(Time::ZERO, Time::ZERO, skew), timer: None }
+    }
+
+    /// Returns the outputs, and the simulated time for a new timer.
+    fn step(&mut self, now: Time, input: RecipeInput) -> (Vec<RecipeOutput>, Option<Time>) {
+        let (local, mut outputs) = (self.clock.at(now), Vec::new());
+        self.recipe.step(local, input, &mut outputs);
+        let deadline = self.recipe.deadline();
+        assert!(deadline.is_none_or(|at| at > local), "a recipe's deadline in the past would spin its driver");
+        let timer = deadline.filter(|at| self.timer.replace(*at) != Some(*at));
+        (outputs, timer.map(|at| self.clock.when(now, at)))
+    }
+}
+
+impl World {
+    /// Starts the recipes of a new client process. Observers are the last clients, and claims begin at the first.
+    pub(super) fn begin_claims(&mut self, name: u8) {
+        let workload = &self.scenario.workload;
+        let observes = workload.lockers > 0 && self.scenario.cluster.clients - name <= workload.observers;
+        if name < workload.lockers {
+            self.claim_later(name);
+        }
+        if observes {
+            self.recipes(name).observer = Some(Running::new(Observer::new(NAME.as_bytes()), 0));
+            self.claim_log.begin_observing(name);
+            self.put_claim(name, Span::ZERO, ClaimStep::Input(OBSERVER, RecipeInput::Wake));
+        }
+    }
+
+    /// A client's process has died. Whatever it held is not used any more.
+    pub(super) fn end_claims(&mut self, name: u8) {
+        self.recipes(name).claim = None;
+        self.stop_holding(name);
+    }
+
+    fn recipes(&mut self, name: u8) -> &mut Recipes {
+        &mut self.clients[usize::from(name)].recipes
+    }
+
+    fn claim_later(&mut self, name: u8) {
+        self.recipes(name).begun += 1;
+        let words = [u64::from(name), self.recipes(name).begun];
+        let pause = self.choose.span((Span::ZERO, Span::millis(50)), Stream::Claim, &words);
+        self.put_claim(name, pause, ClaimStep::Begin);
+    }
+
+    fn put_claim(&mut self, name: u8, after: Span, step: ClaimStep) {
+        let client = (name, self.clients[usize::from(name)].life);
+        let at = self.now() + after;
+        self.queue.put(at, Class::Ready, Item::Claim { client, step: Box::new(step) });
+    }
+
+    /// Whether a client's output belongs to a recipe. If so, the recipe gets it as its next input.
+    pub(super) fn pass_to_claim(&mut self, name: u8, output: &ClientOutput) -> bool {
+        let (number, input) = match output {
+            ClientOutput::Complete { operation, outcome } if operation.0 >= OBSERVER => {
+                let request = OperationId(operation.0 % RANGE);
+                (operation.0, RecipeInput::Outcome { request, outcome: outcome.clone() })
+            }
+            ClientOutput::Events { watch, payload, .. } if watch.0 >= OBSERVER => {
+                (watch.0, RecipeInput::Events { watch: WatchId(watch.0 % RANGE), payload: payload.clone() })
+            }
+            ClientOutput::WatchEnded { watch, why } if watch.0 >= OBSERVER => {
+                sometimes!(self.outcome, RecipeWatchCompacted, *why != WatchEnd::Closed);
+                (watch.0, RecipeInput::WatchEnded { watch: WatchId(watch.0 % RANGE) })
+            }
+            _ => return false,
+        };
+        if number % RANGE != WRITE {
+            self.put_claim(name, Span::ZERO, ClaimStep::Input(number - number % RANGE, input));
+        }
+        true
+    }
+
+    /// Processes an event for a recipe. Returns the inputs for the client.
+    pub(super) fn step_claim(&mut self, name: u8, step: ClaimStep) -> Vec<ClientInput> {
+        let (id, input) = match step {
+            // The client was paused when the safety phase ended.
+            ClaimStep::Begin if self.phase != Phase::Safety => return Vec::new(),
+            ClaimStep::Begin => (self.new_claim(name), RecipeInput::Wake),
+            ClaimStep::Input(id, input) => (id, input),
+            ClaimStep::Write(fence) => return self.write_guarded(name, &fence).into_iter().collect(),
+            ClaimStep::Compact => {
+                let compact = Operation::Compact { revision: self.past.latest() };
+                return self.submit_write(name, encode_list(&[compact]).into()).into_iter().collect();
+            }
+            ClaimStep::LateWrite(payload) => return self.submit_write(name, payload).into_iter().collect(),
+        };
+        let is_answer = matches!(input, RecipeInput::Outcome { outcome: Outcome::Done { .. }, .. });
+        let now = self.now();
+        let ((outputs, timer), clock) = match self.recipes(name) {
+            Recipes { observer: Some(running), .. } if id == OBSERVER => (running.step(now, input), running.clock),
+            Recipes { claim: Some(SimClaim { running, id: current, .. }), .. } if id == *current => {
+                (running.step(now, input), running.clock)
+            }
+            _ => return Vec::new(),
+        };
+        if let Some(at) = timer {
+            self.put_claim(name, at.since(now), ClaimStep::Input(id, RecipeInput::Wake));
+        }
+        let perform = |output| match output {
+            RecipeOutput::Submit { request, ask, payload, deadline } => {
+                self.submit_for_recipe(name, id + request.0, ask, payload, clock.when(now, deadline))
+            }
+            RecipeOutput::Watch { watch, payload, from } => {
+                Some(ClientInput::Watch { watch: WatchId(id + watch.0), payload, from })
+            }
+            RecipeOutput::EndWatch { watch } => Some(ClientInput::Unwatch { watch: WatchId(id + watch.0) }),
+            RecipeOutput::Report(report) => {
+                self.handle_report(name, id, clock, report);
+                None
+            }
+            RecipeOutput::Finished => {
+                self.finish_claim(name, id, is_answer);
+                None
+            }
+        };
+        outputs.into_iter().filter_map(perform).collect()
+    }
+
+    /// Returns the id of the claim.
+    fn new_claim(&mut self, name: u8) -> u64 {
+        let (begun, choose) = (self.recipes(name).begun, self.choose);
+        let workload = &self.scenario.workload;
+        let words = [u64::from(name), begun, 1];
+        let draw = |low: u64, high: u64, what| {
+            choose.span((Span::millis(low), Span::millis(high)), Stream::Claim, &[words[0], words[1], words[2], what])
+        };
+        let timeout = if choose.chance(250_000, Stream::Claim, &words) { draw(1, 500, 0) } else { Span::secs(600) };
+        let (ttl, hold_time) = match workload.lease {
+            Span::ZERO => (draw(150, LEASE_MAX.0 / 1_000_000, 1), draw(0, 300, 2)),
+            ttl => (ttl, self.scenario.run),
+        };
+        let target = match workload.claim {
+            ClaimKind::Lock => Some(Target::lock(NAME)),
+            ClaimKind::Election => Some(Target::election(NAME, "0")),
+            ClaimKind::Semaphore(permits) => Some(Target::semaphore(NAME, permits.into())),
+            ClaimKind::Lease => None,
+        };
+        let is_fast = choose.chance(250_000, Stream::Claim, &[words[0]]);
+        let skew = i64::from(workload.claim_faults) * if is_fast { SKEW } else { -SKEW };
+        let give_up = Clock::new(Time::ZERO, Time::ZERO, skew).at(self.now()) + timeout;
+        let recipe = Claim::new(ClaimOptions { target, ttl, give_up }, choose.u64(Stream::Claim, &words));
+        let (running, id) = (Running::new(recipe, skew), OBSERVER + begun * RANGE);
+        self.recipes(name).claim =
+            Some(SimClaim { running, id, ttl, hold_time, fence: None, ended: None, failures: 0 });
+        id
+    }
+
+    /// With `claim_faults=on`, some requests time out early and may still take effect later. Some proclamations are
+    /// refused, as by a store that has reached its quota.
+    fn submit_for_recipe(&mut self, name: u8, number: u64, ask: Ask, payload: Bytes, due: Time) -> Option<ClientInput> {
+        let (operation, words) = (OperationId(number), [u64::from(name), number, 0, 0, 0]);
+        let has_faults = self.scenario.workload.claim_faults && self.phase == Phase::Safety;
+        let deadline = match has_faults.then(|| self.choose.between(0, 7, Stream::Claim, &words)) {
+            Some(0) => {
+                let longest = self.scenario.client_network.delay.1.times(2);
+                due.min(self.now() + self.choose.span((Span(1), longest + Span(1)), Stream::Claim, &words[..4]))
+            }
+            Some(1 | 2) if is_proclamation(&payload) => {
+                let outcome = Outcome::NotDone { why: WhyNotDone::Refused(Refusal::Full { limit: 0 }) };
+                self.pass_to_claim(name, &ClientOutput::Complete { operation, outcome });
+                return None;
+            }
+            // One session keeps the order of its writes, but a driver may use several.
+            Some(3) if ask == Ask::Write => {
+                let delay = self.choose.span((Span::ZERO, Span::millis(200)), Stream::Claim, &words[..4]);
+                self.put_claim(name, delay, ClaimStep::LateWrite(payload));
+                let outcome = Outcome::Unknown { why: WhyUnknown::Deadline };
+                self.pass_to_claim(name, &ClientOutput::Complete { operation, outcome });
+                return None;
+            }
+            _ => due,
+        };
+        let is_urgent = iosdb_store::is_refresh(&payload);
+        Some(ClientInput::Submit { operation, ask, caller: Default::default(), payload, deadline, is_urgent })
+    }
+
+    fn handle_report(&mut self, name: u8, id: u64, clock: Clock, report: Report) {
+        let (now, is_healed) = (self.now(), matches!(self.phase, Phase::Liveness(_)));
+        sometimes!(self.outcome, ClaimInDoubt, matches!(report, Report::InDoubt(_)));
+        match report {
+            Report::Held(holding) | Report::InDoubt(holding) => {
+                self.hold(name, id, Holding { until: clock.when(now, holding.until), ..holding });
+            }
+            Report::Ended(End::Failed(why)) => {
+                self.report_violation(Oracle::Lock, format!("a recipe of c{name} fails: {why}"));
+            }
+            Report::Ended(end) => {
+                sometimes!(self.outcome, ClaimLost, end == End::Lost);
+                sometimes!(self.outcome, ClaimGivenUp, end == End::GivenUp);
+                // The leases of other claims may be shorter than any answer takes.
+                if end == End::Lost && self.scenario.workload.lease > Span::ZERO {
+                    self.judge_loss(|| format!("the lease of c{name}"));
+                }
+                self.recipes(name).claim.as_mut().expect("observers are not released").ended = Some(clock.at(now));
+                self.stop_holding(name);
+            }
+            Report::Repeating { .. } => {
+                if let Some(claim) = self.recipes(name).claim.as_mut().filter(|claim| is_healed && claim.id == id) {
+                    claim.failures = claim.failures.saturating_add(1);
+                    if claim.failures == FAILURES_MAX {
+                        self.put_claim(name, Span::ZERO, ClaimStep::Input(id, RecipeInput::Release));
+                    }
+                }
+            }
+            Report::Proclaimed { revision } => {
+                self.outcome.marks.insert(Mark::Proclaimed);
+                self.trace_claim(name, "proclaims", || format!("has proclaimed a value at revision {revision}"));
+            }
+            Report::NotProclaimed { .. } => self.outcome.marks.insert(Mark::ProclamationRefused),
+            Report::Leader(leader) => self.check_observed(name, leader),
+            Report::Waiting { .. } => {}
+        }
+    }
+
+    /// The application learns that it holds its claim. `holding.until` is in simulated time.
+    fn hold(&mut self, name: u8, id: u64, holding: Holding) {
+        let workload = &self.scenario.workload;
+        let (kind, compacts) = (workload.claim, workload.claim_faults && workload.tellers == 0);
+        let guard = holding.fence.clone().filter(|_| kind.permits() == 1);
+        let (fence, word) = (holding.fence.clone(), holding.fence.as_ref().map_or(id, |fence| fence.token.0));
+        if self.check_holder(name, holding) {
+            let is_healed = matches!(self.phase, Phase::Liveness(_));
+            let claim = self.recipes(name).claim.as_mut().expect("only a claim is held");
+            let hold_time = if is_healed { Span::ZERO } else { claim.hold_time };
+            claim.fence = fence;
+            self.put_claim(name, hold_time, ClaimStep::Input(id, RecipeInput::Release));
+            let choose = self.choose;
+            let during = |words: &[u64]| choose.span((Span::ZERO, hold_time), Stream::Claim, words);
+            if let Some(fence) = guard.clone() {
+                // If the cluster does not answer this write, the client repeats it, even after the lock is lost.
+                self.put_claim(name, during(&[u64::from(name), word]), ClaimStep::Write(fence));
+            }
+            if compacts {
+                self.put_claim(name, during(&[id, word, 0]), ClaimStep::Compact);
+            }
+            if kind == ClaimKind::Election {
+                let mut times = [1, 2, 3, 4].map(|nth| during(&[id, word, nth]));
+                times.sort_unstable();
+                for (value, after) in (1_u8..).zip(times) {
+                    let value = Bytes::from(value.to_string());
+                    self.put_claim(name, after, ClaimStep::Input(id, RecipeInput::Proclaim { value }));
+                }
+            }
+        }
+        if let Some(fence) = guard {
+            self.put_claim(name, Span::millis(1), ClaimStep::Write(fence));
+        }
+    }
+
+    /// `is_answer` says whether the last input of the recipe was an answer of the store.
+    fn finish_claim(&mut self, name: u8, id: u64, is_answer: bool) {
+        let now = self.now();
+        let Some(claim) = self.recipes(name).claim.take_if(|claim| claim.id == id) else { return };
+        // After a time to live, a claim stops trying to revoke its lease.
+        let is_revoked = is_answer && claim.ended.is_some_and(|ended| claim.running.clock.at(now) < ended + claim.ttl);
+        if let Some(fence) = claim.fence.filter(|_| is_revoked) {
+            self.check_released(name, &fence);
+        }
+        if self.phase == Phase::Safety {
+            self.claim_later(name);
+        }
+    }
+
+    fn trace_claim(&mut self, client: u8, label: &'static str, text: impl FnOnce() -> String) {
+        if self.listener.is_some() {
+            self.trace(TraceEvent::Claim { client, label, text: text() });
+        }
+    }
+
+    fn write_guarded(&mut self, name: u8, fence: &Fence) -> Option<ClientInput> {
+        let token = fence.token.to_string();
+        let put = Operation::put(GUARDED, token.as_bytes());
+        let fenced = Transaction::default().when(fence.compare()).then(put);
+        let write = if self.scenario.workload.tokens { fenced.operation() } else { put };
+        let input = self.submit_write(name, encode_list(&[write]).into())?;
+        self.trace_claim(name, "guarded write", || format!("sends the write \"guarded = {token}\""));
+        Some(input)
+    }
+
+    fn submit_write(&mut self, name: u8, payload: Bytes) -> Option<ClientInput> {
+        let operation = OperationId(self.recipes(name).claim.as_ref()?.id + WRITE);
+        let deadline = self.now() + self.scenario.cluster.client_deadline;
+        Some(ClientInput::Submit {
+            operation,
+            ask: Ask::Write,
+            caller: Default::default(),
+            payload,
+            deadline,
+            is_urgent: false,
+        })
+    }
+
+    /// The cluster has healed, and holders release their claims. With a long `lease`, a waiter could wait for a dead
+    /// holder beyond the end of the run, so it leaves too.
+    pub(super) fn release_claims(&mut self) {
+        let is_long = self.scenario.workload.lease > Span::ZERO;
+        for name in 0..self.scenario.cluster.clients {
+            let leaves = is_long || self.claim_log.is_holder(name);
+            if let Some(id) = self.recipes(name).claim.as_ref().map(|claim| claim.id).filter(|_| leaves) {
+                self.put_claim(name, Span::ZERO, ClaimStep::Input(id, RecipeInput::Release));
+            }
+        }
+    }
+
+    /// What recipes still have to do at the end of a run.
+    pub(super) fn unfinished_claims(&self) -> Option<&'static str> {
+        let has_keys = |id: NodeId| {
+            let node = self.processes[usize::from(id.0)].node.as_ref();
+            let store = node.and_then(|node| node.service().store());
+            store.is_some_and(|store| store.iter().any(|pair| pair.key.starts_with(QUEUE)))
+        };
+        if self.scenario.workload.lockers == 0 {
+            None
+        } else if self.clients.iter().any(|client| client.recipes.claim.is_some()) {
+            Some("a claim has not ended")
+        } else if self.claim_log.has_stale_observer() {
+            Some("an observer has not reported the last change of the leader")
+        } else {
+            // If the leader is outside the core, a member may never hear that a key is gone.
+            (!self.leader_is_cut_off() && self.budget.core().iter().any(has_keys))
+                .then_some("the key of a claim is left")
+        }
+    }
+}
+
+/// Whether a request replaces the value of a leader. Only those compare the revision of the last write.
+fn is_proclamation(payload: &[u8]) -> bool {
+    let Some(Operation::If { compares, .. }) = List::<Operation<'_>>::new(payload).items().next() else { return false };
+    compares.items().any(|compare| matches!(compare.target, iosdb_store::Target::Modified(_)))
+}
