@@ -2,9 +2,8 @@
 //!
 //! It takes the histories of a directory, or generates a few. For each, it prints two median times. The first is that
 //! of the search for an order of the operations. The second also includes the proof: the order is replayed, or a small
-//! contradiction is confirmed. Recording a history interns its keys and values as numbers. This cost is reported
-//! separately. Two more measurements follow: the replay of a million operations in the order of their execution, and
-//! 5,000 operations by 40 clients, one in a hundred with an unknown outcome.
+//! contradiction is confirmed. Two more measurements follow: the replay of a million operations in the order of their
+//! execution, and 5,000 operations by 40 clients, one in a hundred with an unknown outcome.
 //!
 //! `--against` names a TSV file with the results of another checker. Its columns are the file name without extension,
 //! the number of operations, and one or more times in microseconds. The smallest time is used.
@@ -61,7 +60,7 @@ fn median(rounds: usize, mut what: impl FnMut()) -> f64 {
 
 fn report(histories: &[(String, History)], others: &BTreeMap<String, f64>) {
     println!("{:<16}{:>6}  {:<8}{:>11}{:>14}{:>12}", "history", "ops", "verdict", "us", "certified us", "of other");
-    let (mut logs, mut numbering, mut ratios) = (0.0, 0.0, Vec::new());
+    let (mut logs, mut ratios) = (0.0, Vec::new());
     for (name, history) in histories {
         let mut verdict = "";
         let bare = median(ROUNDS, || {
@@ -73,40 +72,18 @@ fn report(histories: &[(String, History)], others: &BTreeMap<String, f64>) {
         });
         let certified = median(3, || drop(judge(history)));
         logs += bare.ln();
-        let recording = numbered(history, ROUNDS);
-        numbering += recording;
-        let ratio = others.get(name).map(|other| (bare / other, (bare + recording) / other, name));
-        let text = ratio.map_or(String::new(), |(bare, ..)| format!("{bare:.4}"));
+        let ratio = others.get(name).map(|other| (bare / other, name));
+        let text = ratio.map_or(String::new(), |(bare, _)| format!("{bare:.4}"));
         ratios.extend(ratio);
         println!("{name:<16}{:>6}  {verdict:<8}{bare:>11.1}{certified:>14.1}{text:>12}", history.operations().len());
     }
     if !histories.is_empty() {
-        let count = histories.len() as f64;
-        println!(
-            "geometric mean {:.1} us; interning keys and values takes {:.1} us each",
-            (logs / count).exp(),
-            numbering / count
-        );
+        println!("geometric mean {:.1} us", (logs / histories.len() as f64).exp());
     }
-    print_ratios("of the other checker's times", ratios.iter().map(|(bare, _, name)| (*bare, *name)).collect());
-    print_ratios("the same, including interning", ratios.iter().map(|(_, all, name)| (*all, *name)).collect());
-}
-
-fn print_ratios(what: &str, ratios: Vec<(f64, &String)>) {
     if let Some((worst, name)) = ratios.iter().copied().max_by(|one, two| one.0.total_cmp(&two.0)) {
         let mean = (ratios.iter().map(|(ratio, _)| ratio.ln()).sum::<f64>() / ratios.len() as f64).exp();
-        println!("{what}: geometric mean {mean:.4}, at most {worst:.4} ({name})");
+        println!("of the other checker's times: geometric mean {mean:.4}, at most {worst:.4} ({name})");
     }
-}
-
-/// The approximate cost of interning the keys and values of a history, in microseconds: the time to record the
-/// operations again, less the time to copy the history.
-fn numbered(history: &History, rounds: usize) -> f64 {
-    let all: Vec<usize> = (0..history.operations().len()).collect();
-    let known = vec![false; all.len()];
-    let anew = median(rounds, || drop(history.weakened(&all, &known)));
-    let copied = median(rounds, || drop(history.clone()));
-    (anew - copied).max(0.0)
 }
 
 fn read_times(file: &Path) -> BTreeMap<String, f64> {
@@ -211,13 +188,7 @@ fn witness() {
     let micros = median(ROUNDS_LARGE, || {
         assert!(matches!(judge_with_witness(&history, &order), Verdict::Ok { .. }), "the order is right");
     });
-    let recording = numbered(&history, ROUNDS_LARGE);
-    println!(
-        "replay of {} operations in their order: {:.1} ms; interning its keys and values takes {:.1} ms",
-        order.len(),
-        micros / 1000.0,
-        recording / 1000.0
-    );
+    println!("replay of {} operations in their order: {:.1} ms", order.len(), micros / 1000.0);
 }
 
 fn crowd() {

@@ -6,23 +6,20 @@
 //! outcome is *done* with an answer; *not done*, which guarantees that the operation never takes effect; or *unknown*.
 //!
 //! A history can be written as JSON lines and parsed again ([`text`]). [`store`] decodes requests and replies of the
-//! real store, and [`foreign`] parses the formats of other checkers. A history also keeps a compact numeric form of its
-//! operations for the checker ([`numbers`]). This module does not depend on the simulator, because tests of real
-//! clusters record histories too.
+//! real store, and [`foreign`] parses the formats of other checkers. This module does not depend on the simulator,
+//! because tests of real clusters record histories too.
 
 pub mod edn;
 pub mod foreign;
 #[cfg(test)]
 mod foreign_tests;
 mod left_out;
-pub mod numbers;
 pub mod store;
 pub mod text;
 
 pub use left_out::LeftOut;
 
 use bytes::Bytes;
-use numbers::Numbers;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt};
 
@@ -221,24 +218,13 @@ impl Operation {
 }
 
 /// A list of operations, sorted by their beginning.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct History {
     operations: Vec<Operation>,
     events: u64,
     /// Keys that exist from the beginning, at revision 0.
     initial: BTreeMap<Data, Data>,
-    numbers: Numbers,
 }
-
-impl PartialEq for History {
-    /// Ignores `numbers`: they follow from the other fields, except for the order in which keys and values first
-    /// occurred.
-    fn eq(&self, other: &History) -> bool {
-        (&self.operations, self.events, &self.initial) == (&other.operations, other.events, &other.initial)
-    }
-}
-
-impl Eq for History {}
 
 impl History {
     pub fn new() -> Self {
@@ -260,14 +246,8 @@ impl History {
         &self.initial
     }
 
-    /// The numeric form of this history.
-    pub fn numbers(&self) -> &Numbers {
-        &self.numbers
-    }
-
     /// Adds a key that exists from the beginning.
     pub fn initially(&mut self, key: Data, value: Data) {
-        self.numbers.initially(&key, &value);
         self.initial.insert(key, value);
     }
 
@@ -279,13 +259,7 @@ impl History {
             if *unknown { Operation { outcome: Outcome::Unknown, ..operation } } else { operation }
         };
         let operations: Vec<Operation> = keep.iter().zip(unknown).map(weaken).collect();
-        let mut new = vec![numbers::NONE; self.operations.len()];
-        for (number, id) in (0..).zip(keep) {
-            new[*id] = number;
-        }
-        let mut numbers = self.numbers.of_some(&operations, &new);
-        self.initial.iter().for_each(|(key, value)| numbers.initially(key, value));
-        History { operations, events: self.events, initial: self.initial.clone(), numbers }
+        History { operations, events: self.events, initial: self.initial.clone() }
     }
 
     /// Begins an operation. Returns the number that [`History::end`] needs.
@@ -304,7 +278,6 @@ impl History {
         let began = self.moment(time);
         let outcome = Outcome::Unknown;
         let operation = Operation { process, request, stale, began, ended: None, outcome };
-        self.numbers.begin(&operation);
         self.operations.push(operation);
         self.operations.len() - 1
     }
@@ -316,7 +289,6 @@ impl History {
         assert!(operation.ended.is_none(), "operation {id} ends once");
         operation.ended = Some(ended);
         operation.outcome = outcome;
-        self.numbers.end(id, operation);
     }
 
     /// Merges histories recorded separately, using timestamps of a common clock. Events with the same timestamp count

@@ -4,22 +4,15 @@
 use super::{
     Layer,
     component::{self, Component},
-    quick::{self, Quick},
     search::{self, Found, Search},
     zones,
 };
-use crate::history::{
-    History,
-    numbers::{END, NONE},
-};
-
-/// Maximum number of steps of the quick search before the other methods are tried.
-const QUICK_STEPS_MAX: u64 = 1_000_000;
+use crate::history::History;
 
 /// The methods that may be used.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Means {
-    /// The quick search if it applies and finishes soon, otherwise zones if they apply, otherwise the general search.
+    /// Zones if they apply, otherwise the search.
     Any,
     Zones,
     Search,
@@ -37,14 +30,6 @@ pub enum Failure {
 
 /// Finds an order of operations that explains the observations. Also returns whether a search was needed.
 pub fn order(history: &History, means: Means, budget: u64) -> Result<(Vec<usize>, bool), Failure> {
-    if means == Means::Any
-        && let Some(quick) = quick::order(history, budget.min(QUICK_STEPS_MAX))
-    {
-        return match quick {
-            Quick::Orders(orders) => Ok((join(history, orders), true)),
-            Quick::Nothing(id) => Err(Failure::Illegal(vec![id], Layer::Search)),
-        };
-    }
     let mut parts = component::divide(history).map_err(Failure::Undecided)?;
     let mut searched = false;
     let mut undecided = None;
@@ -88,22 +73,16 @@ fn join(history: &History, mut orders: Vec<Vec<usize>>) -> Vec<usize> {
     if orders.len() == 1 {
         return orders.remove(0);
     }
-    let numbers = history.numbers();
-    let mut part = vec![NONE; numbers.operations.len()];
-    for (number, order) in (0..).zip(&orders) {
-        order.iter().for_each(|id| part[*id] = number);
+    let operations = history.operations();
+    let mut all = Vec::with_capacity(operations.len());
+    for order in orders {
+        let mut moment = 0;
+        all.extend(order.into_iter().map(|id| {
+            moment = moment.max(operations[id].earliest());
+            (moment, id)
+        }));
     }
-    // A stale read counts as begun before everything else.
-    let mut begun: Vec<bool> = numbers.operations.iter().map(|operation| operation.earliest == 0).collect();
-    let mut rest: Vec<&[usize]> = orders.iter().map(|order| &order[..]).collect();
-    let mut all = Vec::with_capacity(numbers.operations.len());
-    for id in numbers.events.iter().filter(|event| *event & END == 0) {
-        begun[*id as usize] = true;
-        let Some(rest) = rest.get_mut(part[*id as usize] as usize) else { continue };
-        while let Some((next, later)) = rest.split_first().filter(|(next, _)| begun[**next]) {
-            all.push(*next);
-            *rest = later;
-        }
-    }
-    all
+    // The sort is stable, so each part keeps its order.
+    all.sort_by_key(|(moment, _)| *moment);
+    all.into_iter().map(|(_, id)| id).collect()
 }

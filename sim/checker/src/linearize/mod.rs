@@ -13,13 +13,11 @@
 //! | [`naive`] | nothing | exponential; for about twenty operations, and as a reference for the others |
 //!
 //! Zones and search process one part of a history at a time, with as few keys as its operations permit ([`blackbox`]).
-//! Small and simple histories use a faster search ([`quick`]).
 //!
 //! No layer is trusted when it accepts a history: [`certify`] replays its order against the model, the outcomes and
-//! real time. It first uses a fast copy of the model (`ledger`), which either accepts or gives no answer, and then the
-//! model itself. Tests check that the copy accepts nothing else. A rejection names a few operations that contradict
-//! each other; contradictions found by zones and search are reduced and confirmed by the naive layer. The verdict is
-//! *unknown* if every applicable layer has used up its budget.
+//! real time. A rejection names a few operations that contradict each other; contradictions found by zones and search
+//! are reduced and confirmed by the naive layer. The verdict is *unknown* if every applicable layer has used up its
+//! budget.
 //!
 //! An operation that is *done* took effect between its beginning and its end. A write with an *unknown* outcome takes
 //! effect at any time after its beginning, or never; an unknown read is ignored. An operation that is *not done* never
@@ -29,15 +27,12 @@
 //! some time, not from one that never existed or only came later.
 
 pub mod blackbox;
-mod cell;
 mod component;
 mod contradiction;
 mod demand;
-mod ledger;
 pub mod model;
 pub mod naive;
 pub mod picture;
-mod quick;
 pub mod revision;
 mod search;
 mod space;
@@ -192,7 +187,7 @@ fn tells_revisions(history: &History) -> bool {
 /// order does not replay, the history is checked on its own, because another order may still be valid.
 pub fn judge_with_witness(history: &History, executed: &[usize]) -> Verdict {
     // Usually every operation that is done was executed through the log.
-    if executed.len() == history.operations().len() && ledger::replays(history, executed) {
+    if executed.len() == history.operations().len() && certify(history, executed).is_ok() {
         return Verdict::Ok { layer: Layer::Witness, order: executed.to_vec() };
     }
     let order = witness::order(history, executed);
@@ -213,11 +208,6 @@ fn certified(history: &History, layer: Layer, order: Vec<usize>) -> Verdict {
 /// Whether `order` is a linearization: it contains every operation that is done and none that is not done, the model
 /// gives the recorded answers, and no operation ended before one that precedes it in the order had begun.
 pub fn certify(history: &History, order: &[usize]) -> Result<(), Illegal> {
-    if ledger::replays(history, order) { Ok(()) } else { certify_by_model(history, order) }
-}
-
-/// The same check by the model alone, which explains a mismatch.
-fn certify_by_model(history: &History, order: &[usize]) -> Result<(), Illegal> {
     let operations = history.operations();
     let mut replay = Replay::new(history);
     let mut seen = vec![false; operations.len()];
