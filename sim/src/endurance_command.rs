@@ -1,10 +1,8 @@
 //! `sim endurance`: command line arguments, and the resource usage of this process.
 
+use crate::study::endurance::{self, Usage};
 use clap::Args;
-use iosdb_sim::{
-    scenario::parse,
-    study::endurance::{self, Usage},
-};
+use iosdb_sim::scenario::parse;
 
 #[derive(Args)]
 pub struct EnduranceArgs {

@@ -1,9 +1,9 @@
 //! Saves failed runs: a scenario file that reproduces the failure, and a shrunk one that explains it.
 
+use crate::report::Violated;
 use iosdb_sim::{
     generator::Profile,
     oracle::Oracle,
-    report::Violated,
     shrink::{BUDGET, shrink},
     sweep::Failure,
     world::World,

@@ -9,10 +9,13 @@ mod endurance_command;
 mod explore_command;
 mod failing;
 mod overview;
+mod planted;
 mod planted_command;
+mod report;
 mod run_command;
 mod shrink_command;
 mod source;
+mod study;
 mod study_command;
 
 use check_command::CheckArgs;
@@ -26,13 +29,13 @@ use iosdb_sim::{
     generator::{Profile, generate},
     guard::run_caught,
     oracle::Oracle,
-    outcome::{Counter, CounterKind},
-    report::{self, Summary},
+    outcome::{Counter, CounterKind, against_expectation, idle_part},
     scenario::{Scenario, parse},
     story,
     world::{self, World},
 };
 use planted_command::PlantedArgs;
+use report::Summary;
 use run_command::RunArgs;
 use shrink_command::ShrinkArgs;
 use source::SeedArgs;
@@ -196,8 +199,8 @@ fn replay(files: &[PathBuf], seed: &SeedArgs) -> Result<u8, String> {
     let mut code = EXPECTED;
     for (name, scenario) in scenarios {
         let outcome = run_caught(&mut world::run, &scenario);
-        let idle = || report::idle_part(&scenario, &outcome).filter(|_| seed.seed.is_none());
-        let problem = report::against_expectation(&scenario, &outcome).or_else(idle);
+        let idle = || idle_part(&scenario, &outcome).filter(|_| seed.seed.is_none());
+        let problem = against_expectation(&scenario, &outcome).or_else(idle);
         let verdict = problem.clone().unwrap_or_else(|| format!("as expected, {}", scenario.expect));
         print(&format!("{name}: {verdict} ({} events, digest {:016x})\n", outcome.events, outcome.digest));
         if let (Some(violation), None) = (&outcome.violation, &problem) {
@@ -251,7 +254,7 @@ fn explain(file: Option<&Path>, seed: &SeedArgs, events: bool) -> Result<u8, Str
         print(&story.text);
         story.outcome
     };
-    let as_expected = report::against_expectation(&scenario, &outcome).is_none();
+    let as_expected = against_expectation(&scenario, &outcome).is_none();
     Ok(if as_expected { EXPECTED } else { VIOLATED })
 }
 

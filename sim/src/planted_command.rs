@@ -1,7 +1,7 @@
 //! `sim planted`: checks that the simulator finds known bugs.
 
+use crate::planted::{self, Bench, Spec, Tree, Trial};
 use clap::Args;
-use iosdb_sim::planted::{self, Bench, Spec, Tree, Trial};
 use std::path::{Path, PathBuf};
 
 #[derive(Args)]

@@ -1,7 +1,12 @@
 //! `sim --seed N` and `sim --seeds A..B`: a single cluster with a report, or a sweep.
 
 use crate::{
-    CUT_SHORT, Cli, EXPECTED, VIOLATED, failing::Saver, json, overview::overview, print, profile, progress_bar, read,
+    CUT_SHORT, Cli, EXPECTED, VIOLATED,
+    failing::Saver,
+    json,
+    overview::overview,
+    print, profile, progress_bar, read,
+    report::{self, Summary},
     source::generated,
 };
 use clap::{Args, CommandFactory, error::ErrorKind};
@@ -9,7 +14,7 @@ use indicatif::ProgressBar;
 use iosdb_sim::{
     generator::{Profile, generate},
     guard::run_caught,
-    report::{self, Summary},
+    outcome::against_expectation,
     scenario::{Scenario, parse},
     sweep::{self, Campaign, Shard, Sweep},
     world::{self, World},
@@ -120,7 +125,7 @@ fn run_one(args: &RunArgs, seed: u64) -> Result<u8, String> {
         false => overview(&name, &scenario, &outcome, &arguments, &own),
     });
     if args.scenario.is_some() {
-        let problem = report::against_expectation(&scenario, &outcome);
+        let problem = against_expectation(&scenario, &outcome);
         if let Some(problem) = &problem {
             print(&format!("{problem}\n"));
         }

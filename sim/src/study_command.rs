@@ -1,18 +1,16 @@
 //! `sim study`: command line arguments and output files.
 
+use crate::study::{
+    Part, Plan,
+    findings::findings,
+    page,
+    setup::{Conditions, MODES, Mode, Setup},
+    table,
+};
 use clap::Args;
 use indicatif::ProgressBar;
 use iosdb_core::time::Span;
-use iosdb_sim::{
-    scenario::parse,
-    study::{
-        Part, Plan,
-        findings::findings,
-        page,
-        setup::{Conditions, MODES, Mode, Setup},
-        table,
-    },
-};
+use iosdb_sim::scenario::parse;
 use std::{
     fs,
     path::{Path, PathBuf},

@@ -6,7 +6,7 @@
 
 use iosdb_sim::{
     explore::{Program, Trail},
-    report,
+    outcome::{against_expectation, idle_part},
     scenario::{Expect, Scenario},
     world,
 };
@@ -29,8 +29,8 @@ fn every_committed_scenario_passes_and_every_line_has_an_effect() {
         assert_eq!(scenario.expect, Expect::Ok, "{name}: a committed scenario has no open bug");
         assert!(text.lines().filter(|line| line.starts_with('#')).count() >= 3, "{name} tells no story");
         let outcome = world::run(&scenario);
-        let problem = report::against_expectation(&scenario, &outcome);
-        problems.extend(problem.or_else(|| report::idle_part(&scenario, &outcome)).map(|why| format!("{name}: {why}")));
+        let problem = against_expectation(&scenario, &outcome);
+        problems.extend(problem.or_else(|| idle_part(&scenario, &outcome)).map(|why| format!("{name}: {why}")));
     }
     assert!(problems.is_empty(), "{}", problems.join("\n"));
 }

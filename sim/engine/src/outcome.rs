@@ -3,7 +3,7 @@
 use crate::{
     coverage::Marks,
     oracle::{Checks, Violation},
-    scenario::MessageKind,
+    scenario::{Expect, MessageKind, Scenario},
 };
 use iosdb_core::time::Time;
 
@@ -406,6 +406,28 @@ pub struct Outcome {
     pub digest: u64,
     /// The first violation. It ends the run.
     pub violation: Option<Violation>,
+}
+
+/// Compares the outcome of a scenario file with its `expect` line; `None` if they agree.
+pub fn against_expectation(scenario: &Scenario, outcome: &Outcome) -> Option<String> {
+    match (&scenario.expect, &outcome.violation) {
+        (Expect::Ok, None) => None,
+        (Expect::Violation(oracle), Some(violation)) if *oracle == violation.oracle => None,
+        (expect, None) => Some(format!("expected {expect}, but nothing was violated")),
+        (expect, Some(violation)) => Some(format!("expected {expect}, but got a violation of {violation}")),
+    }
+}
+
+/// The first line or override that had no effect, which makes the scenario worthless as a test. Returns `None` after a
+/// violation, because the run ended there.
+pub fn idle_part(scenario: &Scenario, outcome: &Outcome) -> Option<String> {
+    if outcome.violation.is_some() {
+        return None;
+    }
+    let lines = scenario.plan.iter().zip(&outcome.fired).filter(|(_, fired)| !**fired);
+    let overrides = scenario.overrides.iter().zip(&outcome.used).filter(|(_, used)| !**used);
+    let lines = lines.map(|(line, _)| format!("never happened: {line}"));
+    lines.chain(overrides.map(|(over, _)| format!("had no effect: {over}"))).next()
 }
 
 #[cfg(test)]

@@ -231,7 +231,7 @@ fn first_difference(trace: &mut dyn FnMut() -> Vec<String>) -> String {
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
+mod tests {
     use super::*;
     use crate::{
         guard::run_caught,
@@ -242,7 +242,7 @@ pub(crate) mod tests {
     use std::cell::Cell;
 
     /// Replaces the world.
-    pub struct Pretend(pub fn(&Scenario) -> Outcome);
+    struct Pretend(fn(&Scenario) -> Outcome);
 
     impl Runner for Pretend {
         fn run(&mut self, scenario: &Scenario) -> Outcome {

@@ -7,8 +7,7 @@ use super::{
     },
 };
 use crate::{
-    outcome::Outcome,
-    report,
+    outcome::{Outcome, against_expectation},
     scenario::{Action, End as Who, MessageKind, Scenario, Target, faults::Slow},
     world::{
         item::Life,
@@ -526,7 +525,7 @@ fn verdict(scenario: &Scenario, outcome: &Outcome) -> Verdict {
         text: violation.map_or("every property holds".to_string(), |violation| violation.text.clone()),
         oracle: violation.map(|violation| violation.oracle.name()),
         time: violation.map(|violation| violation.time.0),
-        expected: report::against_expectation(scenario, outcome),
+        expected: against_expectation(scenario, outcome),
         digest: format!("{:016x}", outcome.digest),
         events: outcome.events,
     }

@@ -427,7 +427,7 @@ impl World {
 }
 
 /// In the simulator, the address of a member is its name.
-pub(crate) fn addresses_of(id: NodeId) -> Addresses {
+pub fn addresses_of(id: NodeId) -> Addresses {
     Addresses { client: Some(id.to_string()), ..Addresses::default() }
 }
 

@@ -1,10 +1,10 @@
 //! Reports: of a single run as text, and of a campaign as text and JSON.
 
-use crate::{
+use iosdb_sim::{
     coverage,
     oracle::Oracle,
     outcome::{Counter, CounterKind, Outcome, Sent},
-    scenario::{Expect, Scenario},
+    scenario::Scenario,
     sweep::{Campaign, Shard},
 };
 use serde::{Deserialize, Serialize};
@@ -128,7 +128,7 @@ pub struct Summary {
     pub violations: Vec<Violated>,
     /// Every [`Counter`] by name, and `check_ORACLE` for the number of checks by each oracle.
     pub counters: BTreeMap<String, u64>,
-    /// The number of runs that reached each situation, by the name of its [`crate::coverage::Mark`].
+    /// The number of runs that reached each situation, by the name of its [`iosdb_sim::coverage::Mark`].
     #[serde(default)]
     pub marks: BTreeMap<String, u64>,
     /// The range of seeds, as `A..B`.
@@ -302,36 +302,35 @@ pub fn never_met(reports: &[Summary]) -> Vec<(String, &'static str)> {
     coverage::all().chain(counters).filter(|(name, _)| !met(name)).collect()
 }
 
-/// Compares the outcome of a scenario file with its `expect` line; `None` if they agree.
-pub fn against_expectation(scenario: &Scenario, outcome: &Outcome) -> Option<String> {
-    match (&scenario.expect, &outcome.violation) {
-        (Expect::Ok, None) => None,
-        (Expect::Violation(oracle), Some(violation)) if *oracle == violation.oracle => None,
-        (expect, None) => Some(format!("expected {expect}, but nothing was violated")),
-        (expect, Some(violation)) => Some(format!("expected {expect}, but got a violation of {violation}")),
-    }
-}
-
-/// The first line or override that had no effect, which makes the scenario worthless as a test. Returns `None` after a
-/// violation, because the run ended there.
-pub fn idle_part(scenario: &Scenario, outcome: &Outcome) -> Option<String> {
-    if outcome.violation.is_some() {
-        return None;
-    }
-    let lines = scenario.plan.iter().zip(&outcome.fired).filter(|(_, fired)| !**fired);
-    let overrides = scenario.overrides.iter().zip(&outcome.used).filter(|(_, used)| !**used);
-    let lines = lines.map(|(line, _)| format!("never happened: {line}"));
-    lines.chain(overrides.map(|(over, _)| format!("had no effect: {over}"))).next()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        oracle::Violation,
-        sweep::{Sweep, tests::Pretend},
-    };
     use iosdb_core::time::Time;
+    use iosdb_sim::{
+        oracle::Violation,
+        outcome::{against_expectation, idle_part},
+        scenario::Expect,
+        shrink::Runner,
+        sweep::Sweep,
+        world::Moment,
+    };
+
+    /// Replaces the world.
+    struct Pretend;
+
+    impl Runner for Pretend {
+        fn run(&mut self, scenario: &Scenario) -> Outcome {
+            pretend(scenario)
+        }
+
+        fn moments(&mut self, _: &Scenario) -> Vec<Moment> {
+            Vec::new()
+        }
+
+        fn trace(&mut self, _: &Scenario) -> Vec<String> {
+            Vec::new()
+        }
+    }
 
     fn pretend(scenario: &Scenario) -> Outcome {
         let mut outcome = Outcome { events: 10, operations: 2, digest: scenario.seed, ..Outcome::default() };
@@ -341,8 +340,8 @@ mod tests {
     }
 
     fn summary(shard: Shard) -> Summary {
-        let sweep = Sweep { profile: crate::generator::Profile::Calm, seeds: 0..9, shard, jobs: 1 };
-        let campaign = sweep.run(&|| Pretend(pretend), &|| false, &|_| {});
+        let sweep = Sweep { profile: iosdb_sim::generator::Profile::Calm, seeds: 0..9, shard, jobs: 1 };
+        let campaign = sweep.run(&|| Pretend, &|| false, &|_| {});
         let scenario = format!("seed-{}.ios", shard.index);
         let violated = Violated { seed: shard.index, oracle: "window".into(), scenario, small: None };
         Summary::new(&campaign, &sweep.seeds, shard, 2.0, vec![violated])

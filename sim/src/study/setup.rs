@@ -1,6 +1,5 @@
 //! The parameters of a measured run: the cluster, its conditions, and the fault.
 
-use crate::world::addresses_of;
 use iosdb_core::{
     configuration::{Configuration, ConfigurationDraft, ConfigurationError},
     ids::NodeId,
@@ -8,6 +7,7 @@ use iosdb_core::{
     quorum::{MEMBERS_MAX, QuorumSpec},
     time::Span,
 };
+use iosdb_sim::world::addresses_of;
 
 /// A replication mode: how phase 2 is distributed over the members.
 #[derive(Clone, Copy, Debug)]

@@ -1,11 +1,11 @@
 //! Builds the simulator with a planted bug and runs campaigns until they find it.
 
 use super::{Spec, Tree};
-use crate::{
+use crate::report::Summary;
+use iosdb_sim::{
     explore::Trail,
     generator::Profile,
     oracle::Oracle,
-    report::Summary,
     scenario::Expect,
     sweep::{Shard, Sweep},
     world::World,

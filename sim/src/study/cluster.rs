@@ -13,15 +13,6 @@ use super::{
     setup::{SLOW, Setup, Trouble},
     wires::Wires,
 };
-use crate::{
-    choice::{Chooser, Stream, mix},
-    scenario::event::Subject,
-    world::{
-        clock::Clock,
-        disk::SimDisk,
-        event_queue::{Class, EventQueue, Handle},
-    },
-};
 use bytes::Bytes;
 use iosdb_core::{
     Node, NodeConfig,
@@ -31,6 +22,15 @@ use iosdb_core::{
     message::{ClientRequest, ClientResponse, PeerMessage},
     time::{Span, Time},
     wire::{Encoder, Framed},
+};
+use iosdb_sim::{
+    choice::{Chooser, Stream, mix},
+    scenario::event::Subject,
+    world::{
+        clock::Clock,
+        disk::SimDisk,
+        event_queue::{Class, EventQueue, Handle},
+    },
 };
 use iosdb_store::Store;
 use std::mem;

@@ -1,18 +1,18 @@
 //! The clients of a study: each is the real client state machine on its own machine, with one request always pending.
 
 use super::cluster::{Cluster, Content, Item, WARM_UP};
-use crate::{
-    choice::Stream,
-    world::{
-        client::Call,
-        event_queue::{Class, Handle},
-    },
-};
 use bytes::Bytes;
 use iosdb_core::{
     client::{Ask, Client, ClientInput, ClientOptions, ClientOutput, EndpointId, OperationId, Outcome},
     ids::{ConnectionId, NodeId},
     time::{Span, Time},
+};
+use iosdb_sim::{
+    choice::Stream,
+    world::{
+        client::Call,
+        event_queue::{Class, Handle},
+    },
 };
 use iosdb_store::{Operation, request};
 

@@ -1,6 +1,6 @@
 //! The specification of a planted bug: its description, its edits, and the oracles that must find it.
 
-use crate::{choice::mix, oracle::Oracle};
+use iosdb_sim::{choice::mix, oracle::Oracle};
 use serde::Deserialize;
 use std::{
     collections::BTreeMap,
@@ -184,7 +184,7 @@ mod tests {
 
     #[test]
     fn every_committed_spec_applies() {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the workspace");
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the workspace");
         let specs = load(&root.join("sim/planted"), root, &[]).unwrap_or_else(|error| panic!("{error}"));
         let harmless = specs.iter().filter(|spec| spec.harmless).count();
         assert!(specs.len() - harmless >= 40 && harmless >= 10, "{} specs, {harmless} of them harmless", specs.len());

@@ -15,7 +15,7 @@ Each bug is a file in `sim/planted/`. It is built into a copy of the source tree
 first seeds run on one core until each has found it. Seeds and seconds are the medians of the three, without the build.
 *Caught by* lists the oracles that fired first. The first failing scenario is then shrunk and must fail by the same
 oracle: *lines* is the number of remaining directives, *to shrink* the number of seconds this took.
-`sim/engine/src/planted/mod.rs` explains how it works.
+`sim/src/planted/mod.rs` explains how it works.
 ";
 
 const TABLE: &str = "\
