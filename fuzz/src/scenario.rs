@@ -1,6 +1,6 @@
 //! Fuzzes the parser of scenario files.
 
-use iosdb_sim::scenario::Scenario;
+use iosdb_sim::Scenario;
 use std::str::from_utf8;
 
 /// A text must be refused with a reason, or be a scenario that can be printed and parsed again.

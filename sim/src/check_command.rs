@@ -3,13 +3,17 @@
 use crate::source::SeedArgs;
 use clap::Args;
 use iosdb_checker::{
+    Verdict, decide,
     history::{
         History,
         foreign::{self, Format, Model},
     },
-    linearize::{Verdict, decide, narrow, picture},
+    narrow, picture,
 };
-use iosdb_sim::{guard::run_caught, oracle::Oracle, outcome::Counter, world};
+use iosdb_sim::{
+    Counter, Oracle,
+    internals::{run_caught, world},
+};
 use std::path::PathBuf;
 
 #[derive(Args)]

@@ -4,9 +4,12 @@ use crate::source::SeedArgs;
 use clap::Args;
 use iosdb_core::time::Span;
 use iosdb_sim::{
-    diagram::{SHOWN_MAX, Window, diagram, diagram_of_steps, html},
-    explore::{Program, Trail, is_trail},
-    world::World,
+    Trail,
+    internals::{
+        diagram::{SHOWN_MAX, Window, diagram, diagram_of_steps, html},
+        explore::{Program, is_trail},
+        world::World,
+    },
 };
 use std::path::PathBuf;
 

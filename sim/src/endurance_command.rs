@@ -2,7 +2,7 @@
 
 use crate::study::endurance::{self, Usage};
 use clap::Args;
-use iosdb_sim::scenario::parse;
+use iosdb_sim::internals::scenario::parse;
 
 #[derive(Args)]
 pub struct EnduranceArgs {

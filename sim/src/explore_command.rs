@@ -3,8 +3,11 @@
 use crate::{CUT_SHORT, EXPECTED, VIOLATED, print, run_command::duration};
 use clap::Args;
 use iosdb_sim::{
-    explore::{Bounds, Explored, Limits, Program, Replayed, Setup, Trail, Verdict, explore, parsed},
-    scenario::{Cluster, Expect},
+    Bounds, Trail,
+    internals::{
+        explore::{Explored, Limits, Program, Replayed, Setup, Verdict, explore, parsed},
+        scenario::{Cluster, Expect},
+    },
 };
 use std::{path::PathBuf, time::Duration};
 

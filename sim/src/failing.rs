@@ -2,11 +2,8 @@
 
 use crate::report::Violated;
 use iosdb_sim::{
-    generator::Profile,
-    oracle::Oracle,
-    shrink::{BUDGET, shrink},
-    sweep::Failure,
-    world::World,
+    Failure, Oracle,
+    internals::{BUDGET, Profile, shrink, world::World},
 };
 use std::{
     collections::BTreeSet,

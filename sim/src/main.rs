@@ -25,14 +25,13 @@ use endurance_command::EnduranceArgs;
 use explore_command::ExploreArgs;
 use indicatif::{ProgressBar, ProgressStyle};
 use iosdb_sim::{
-    coverage,
-    generator::{Profile, generate},
-    guard::run_caught,
-    oracle::Oracle,
-    outcome::{Counter, CounterKind, against_expectation, idle_part},
-    scenario::{Scenario, parse},
-    story,
-    world::{self, World},
+    Counter, Oracle, Scenario,
+    internals::{
+        CounterKind, Profile, against_expectation, coverage, generate, idle_part, run_caught,
+        scenario::parse,
+        tell,
+        world::{self, World},
+    },
 };
 use planted_command::PlantedArgs;
 use report::Summary;
@@ -250,7 +249,7 @@ fn explain(file: Option<&Path>, seed: &SeedArgs, events: bool) -> Result<u8, Str
         print(&report::run(&name, &scenario, &outcome));
         outcome
     } else {
-        let story = story::tell(&mut World::default(), &name, &scenario);
+        let story = tell(&mut World::default(), &name, &scenario);
         print(&story.text);
         story.outcome
     };

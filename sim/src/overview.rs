@@ -1,10 +1,6 @@
 //! Summarises one run in about a dozen lines: its faults, operations and checks, and the commands that show more.
 
-use iosdb_sim::{
-    oracle::Oracle,
-    outcome::{Counter, CounterKind, Outcome},
-    scenario::Scenario,
-};
+use iosdb_sim::{Counter, Oracle, Outcome, Scenario, internals::CounterKind};
 
 /// Counters that are added up, with the words for one and for several.
 type Item = (&'static [Counter], &'static str, &'static str);

@@ -1,11 +1,11 @@
 //! Reports: of a single run as text, and of a campaign as text and JSON.
 
 use iosdb_sim::{
-    coverage,
-    oracle::Oracle,
-    outcome::{Counter, CounterKind, Outcome, Sent},
-    scenario::Scenario,
-    sweep::{Campaign, Shard},
+    Counter, Oracle, Outcome, Scenario,
+    internals::{
+        CounterKind, Sent, coverage,
+        sweep::{Campaign, Shard},
+    },
 };
 use serde::{Deserialize, Serialize};
 use std::{
@@ -128,7 +128,7 @@ pub struct Summary {
     pub violations: Vec<Violated>,
     /// Every [`Counter`] by name, and `check_ORACLE` for the number of checks by each oracle.
     pub counters: BTreeMap<String, u64>,
-    /// The number of runs that reached each situation, by the name of its [`iosdb_sim::coverage::Mark`].
+    /// The number of runs that reached each situation, by the name of its [`iosdb_sim::internals::coverage::Mark`].
     #[serde(default)]
     pub marks: BTreeMap<String, u64>,
     /// The range of seeds, as `A..B`.
@@ -307,12 +307,8 @@ mod tests {
     use super::*;
     use iosdb_core::time::Time;
     use iosdb_sim::{
-        oracle::Violation,
-        outcome::{against_expectation, idle_part},
-        scenario::Expect,
-        shrink::Runner,
-        sweep::Sweep,
-        world::Moment,
+        Violation,
+        internals::{Runner, against_expectation, idle_part, scenario::Expect, sweep::Sweep, world::Moment},
     };
 
     /// Replaces the world.
@@ -340,7 +336,7 @@ mod tests {
     }
 
     fn summary(shard: Shard) -> Summary {
-        let sweep = Sweep { profile: iosdb_sim::generator::Profile::Calm, seeds: 0..9, shard, jobs: 1 };
+        let sweep = Sweep { profile: iosdb_sim::internals::Profile::Calm, seeds: 0..9, shard, jobs: 1 };
         let campaign = sweep.run(&|| Pretend, &|| false, &|_| {});
         let scenario = format!("seed-{}.ios", shard.index);
         let violated = Violated { seed: shard.index, oracle: "window".into(), scenario, small: None };

@@ -12,12 +12,13 @@ use crate::{
 use clap::{Args, CommandFactory, error::ErrorKind};
 use indicatif::ProgressBar;
 use iosdb_sim::{
-    generator::{Profile, generate},
-    guard::run_caught,
-    outcome::against_expectation,
-    scenario::{Scenario, parse},
-    sweep::{self, Campaign, Shard, Sweep},
-    world::{self, World},
+    Scenario,
+    internals::{
+        Profile, against_expectation, generate, run_caught,
+        scenario::parse,
+        sweep::{self, Campaign, Shard, Sweep},
+        world::{self, World},
+    },
 };
 use std::{
     fs,

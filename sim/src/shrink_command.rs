@@ -3,8 +3,8 @@
 use crate::{failing::write, source::SeedArgs};
 use clap::Args;
 use iosdb_sim::{
-    shrink::{BUDGET, Shrunk, shrink},
-    world::World,
+    Shrunk,
+    internals::{BUDGET, shrink, world::World},
 };
 use std::path::PathBuf;
 

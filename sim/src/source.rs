@@ -3,8 +3,8 @@
 use crate::{profile, read};
 use clap::Args;
 use iosdb_sim::{
-    generator::{Profile, generate},
-    scenario::{Scenario, parse},
+    Scenario,
+    internals::{Profile, generate, scenario::parse},
 };
 use std::path::Path;
 

@@ -10,7 +10,7 @@ use crate::study::{
 use clap::Args;
 use indicatif::ProgressBar;
 use iosdb_core::time::Span;
-use iosdb_sim::scenario::parse;
+use iosdb_sim::internals::scenario::parse;
 use std::{
     fs,
     path::{Path, PathBuf},

@@ -5,10 +5,8 @@
 //! none, find out why.
 
 use iosdb_sim::{
-    explore::{Program, Trail},
-    outcome::{against_expectation, idle_part},
-    scenario::{Expect, Scenario},
-    world,
+    Scenario, Trail,
+    internals::{against_expectation, explore::Program, idle_part, scenario::Expect, world},
 };
 use std::{fs, path::PathBuf};
 

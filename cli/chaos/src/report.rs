@@ -6,10 +6,7 @@ use iosdb::{
     options::{Format, Global},
     output::{columns, data, line},
 };
-use iosdb_checker::{
-    history::History,
-    linearize::{Verdict, judge},
-};
+use iosdb_checker::{Verdict, history::History, judge};
 use iosdb_core::time::{Span, Time};
 use serde_json::{Value, json};
 use std::path::PathBuf;

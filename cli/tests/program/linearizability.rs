@@ -3,11 +3,12 @@
 
 use crate::fixture::{Cluster, TIMEOUT, eventually};
 use iosdb_checker::{
+    Verdict,
     history::{
         self, Answer, Data, History, LeftOut, Verb,
         store::{self, encode_request},
     },
-    linearize::{Verdict, judge},
+    judge,
 };
 use iosdb_client::driver::Driver;
 use iosdb_core::{

@@ -10,13 +10,13 @@
 #![expect(clippy::disallowed_types, reason = "a benchmark reads the clock")]
 
 use iosdb_checker::{
+    Verdict,
     history::{Answer, Data, History, Outcome, Verb, foreign},
-    linearize::{
-        Verdict,
+    internals::{
+        Store,
         blackbox::{self, Failure, Means},
-        judge, judge_with_witness,
-        model::Store,
     },
+    judge, judge_with_witness,
 };
 use rand_chacha::{
     ChaCha8Rng,

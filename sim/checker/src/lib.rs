@@ -1,5 +1,29 @@
-//! A linearizability checker: records the requests and answers of clients, and decides whether a store that processes
-//! one request at a time could have given these answers.
+//! A linearizability checker. It decides whether a store that executes one request at a time could have given the
+//! answers that concurrent clients got.
+//!
+//! ```
+//! use iosdb_checker::history::{Answer, History, Outcome, Verb};
+//!
+//! let done = |answer| Outcome::Done { revision: None, answers: vec![answer] };
+//! let mut history = History::new();
+//! // Client 1 writes from time 0 to 10. Then client 2 reads, and misses the write.
+//! let put = history.invoke(0, 1, vec![Verb::Put { key: "k".into(), value: "v".into() }]);
+//! history.end(10, put, done(Answer::Written { modified: None }));
+//! let get = history.invoke(20, 2, vec![Verb::Get { key: "k".into() }]);
+//! history.end(30, get, done(Answer::Missing));
+//! assert!(matches!(iosdb_checker::judge(&history), iosdb_checker::Verdict::Illegal(_)));
+//! ```
+//!
+//! [`history`] records and parses histories, also those of other systems. An [`Illegal`] verdict names a few operations
+//! that contradict each other, and [`picture`] draws them.
 
 pub mod history;
-pub mod linearize;
+mod linearize;
+
+pub use linearize::{Illegal, Layer, Verdict, decide, judge, judge_with_witness, narrow, picture};
+
+/// What the benchmark needs beyond the API.
+#[doc(hidden)]
+pub mod internals {
+    pub use crate::linearize::{blackbox, model::Store};
+}

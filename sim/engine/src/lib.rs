@@ -1,19 +1,87 @@
-//! The simulator as a library: generates scenarios, runs them against the real node, checks them, and explains
-//! failures.
+//! The deterministic simulator of Ios. It runs whole clusters of a replicated service in one thread and in virtual
+//! time, with crashes, partitions, damaged disks and wrong clocks, and checks every step.
+//!
+//! ```
+//! use iosdb_sim::{Request, Simulation};
+//! use iosdb_store::{Operation, Store, request::encode};
+//!
+//! // Any `iosdb_core::service::Service` can stand where the store does.
+//! let simulation = Simulation::new(Store::default(), |random| {
+//!     let key = [b'k', random.below(4) as u8];
+//!     Request::Write(encode(&[Operation::put(&key, b"value")]).unwrap().to_vec())
+//! });
+//! let scenario = "ios-scenario 1\nworkload ops=20\nat 100ms crash n0 power for=50ms\n".parse().unwrap();
+//! assert_eq!(simulation.run(&scenario).violation, None);
+//! ```
+//!
+//! [`Simulation::find`] tries random scenarios, [`Simulation::shrink`] reduces one that fails, and
+//! [`Simulation::explore`] searches every behaviour of a small cluster. `docs/your-own-service.md` finds a bug that way.
 
-pub mod choice;
-pub mod coverage;
-pub mod diagram;
-pub mod explore;
-pub mod generator;
-pub mod ghost;
-pub mod guard;
-pub mod oracle;
-pub mod outcome;
-pub mod scenario;
-pub mod shrink;
-pub mod simulation;
-pub mod story;
+mod choice;
+mod coverage;
+mod diagram;
+mod explore;
+mod generator;
+mod ghost;
+mod guard;
+mod oracle;
+mod outcome;
+mod scenario;
+mod shrink;
+mod simulation;
+mod story;
 mod subject;
-pub mod sweep;
-pub mod world;
+mod sweep;
+mod world;
+
+pub use explore::{Bounds, Trail};
+pub use oracle::{Oracle, Violation};
+pub use outcome::{Counter, Outcome};
+pub use scenario::{ParseError, Scenario};
+pub use shrink::Shrunk;
+pub use simulation::{Broken, Exploration, Simulation};
+pub use subject::{Random, Request};
+pub use sweep::Failure;
+
+/// What the program `sim` needs beyond the API. It may change at any time.
+#[doc(hidden)]
+pub mod internals {
+    pub mod choice {
+        pub use crate::choice::{Chooser, Stream, mix};
+    }
+    pub mod coverage {
+        pub use crate::coverage::{Mark, all};
+    }
+    pub mod diagram {
+        pub use crate::diagram::{
+            SHOWN_MAX, Window, diagram, diagram_of_steps, html,
+            model::{Counts, Diagram},
+        };
+    }
+    pub mod explore {
+        pub use crate::explore::{Explored, Limits, Program, Replayed, Setup, Verdict, explore, is_trail, parsed};
+    }
+    pub mod scenario {
+        pub use crate::scenario::{Cluster, Expect, MessageKind, event::Subject, parse};
+    }
+    pub mod sweep {
+        pub use crate::sweep::{Campaign, Shard, Sweep, failure, second_run};
+    }
+    pub mod world {
+        pub use crate::world::{
+            Moment, World, addresses_of,
+            client::Call,
+            clock::Clock,
+            disk::SimDisk,
+            event_queue::{Class, EventQueue, Handle},
+            run,
+        };
+    }
+    pub use crate::{
+        generator::{Profile, generate},
+        guard::run_caught,
+        outcome::{CounterKind, Sent, against_expectation, idle_part},
+        shrink::{BUDGET, Runner, shrink},
+        story::tell,
+    };
+}

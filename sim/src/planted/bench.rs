@@ -3,12 +3,13 @@
 use super::{Spec, Tree};
 use crate::report::Summary;
 use iosdb_sim::{
-    explore::Trail,
-    generator::Profile,
-    oracle::Oracle,
-    scenario::Expect,
-    sweep::{Shard, Sweep},
-    world::World,
+    Oracle, Trail,
+    internals::{
+        Profile,
+        scenario::Expect,
+        sweep::{Shard, Sweep},
+        world::World,
+    },
 };
 use std::{
     fs,

@@ -1,6 +1,6 @@
 //! The specification of a planted bug: its description, its edits, and the oracles that must find it.
 
-use iosdb_sim::{choice::mix, oracle::Oracle};
+use iosdb_sim::{Oracle, internals::choice::mix};
 use serde::Deserialize;
 use std::{
     collections::BTreeMap,

@@ -7,12 +7,9 @@ use iosdb_core::{
     ids::{ConnectionId, NodeId},
     time::{Span, Time},
 };
-use iosdb_sim::{
+use iosdb_sim::internals::{
     choice::Stream,
-    world::{
-        client::Call,
-        event_queue::{Class, Handle},
-    },
+    world::{Call, Class, Handle},
 };
 use iosdb_store::{Operation, request};
 

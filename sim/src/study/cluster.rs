@@ -23,14 +23,10 @@ use iosdb_core::{
     time::{Span, Time},
     wire::{Encoder, Framed},
 };
-use iosdb_sim::{
+use iosdb_sim::internals::{
     choice::{Chooser, Stream, mix},
-    scenario::event::Subject,
-    world::{
-        clock::Clock,
-        disk::SimDisk,
-        event_queue::{Class, EventQueue, Handle},
-    },
+    scenario::Subject,
+    world::{Class, Clock, EventQueue, Handle, SimDisk},
 };
 use iosdb_store::Store;
 use std::mem;

@@ -1,7 +1,7 @@
 //! Counters of a measured run, and the figures computed from them.
 
 use iosdb_core::time::{Span, Time};
-use iosdb_sim::scenario::MessageKind;
+use iosdb_sim::internals::scenario::MessageKind;
 use std::collections::BTreeMap;
 
 #[derive(Debug)]

@@ -29,7 +29,7 @@ pub mod setup;
 pub mod table;
 pub mod wires;
 
-use iosdb_sim::choice::mix;
+use iosdb_sim::internals::choice::mix;
 use meter::Figures;
 use setup::{Conditions, Mode, Setup, Trouble};
 use std::sync::{

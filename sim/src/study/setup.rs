@@ -7,7 +7,7 @@ use iosdb_core::{
     quorum::{MEMBERS_MAX, QuorumSpec},
     time::Span,
 };
-use iosdb_sim::world::addresses_of;
+use iosdb_sim::internals::world::addresses_of;
 
 /// A replication mode: how phase 2 is distributed over the members.
 #[derive(Clone, Copy, Debug)]

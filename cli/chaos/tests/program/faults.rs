@@ -3,7 +3,7 @@
 use crate::{assert_success, ios_chaos, report};
 use iosdb_checker::{
     history::{History, Outcome},
-    linearize::judge,
+    judge,
 };
 use serde_json::Value;
 use std::{fs, path::Path, process::Output};

@@ -5,19 +5,20 @@
 //! events. An operation precedes another if it ended before the other began; otherwise the two are concurrent. An
 //! outcome is *done* with an answer; *not done*, which guarantees that the operation never takes effect; or *unknown*.
 //!
-//! A history can be written as JSON lines and parsed again ([`text`]). [`store`] decodes requests and replies of the
+//! A history can be written as JSON lines and parsed again (`Display` and `FromStr`). [`store`] decodes requests and replies of the
 //! real store, and [`foreign`] parses the formats of other checkers. This module does not depend on the simulator,
 //! because tests of real clusters record histories too.
 
-pub mod edn;
+mod edn;
 pub mod foreign;
 #[cfg(test)]
 mod foreign_tests;
 mod left_out;
 pub mod store;
-pub mod text;
+mod text;
 
 pub use left_out::LeftOut;
+pub use text::BadHistory;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

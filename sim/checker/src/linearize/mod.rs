@@ -31,9 +31,9 @@ mod component;
 mod contradiction;
 mod demand;
 pub mod model;
-pub mod naive;
+mod naive;
 pub mod picture;
-pub mod revision;
+mod revision;
 mod search;
 mod space;
 #[cfg(test)]
@@ -43,7 +43,7 @@ mod tests;
 mod unseen;
 mod values;
 mod visited;
-pub mod witness;
+mod witness;
 mod zones;
 
 use crate::history::{Answer, History, Operation, Outcome, Verb};

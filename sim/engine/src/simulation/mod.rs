@@ -3,8 +3,6 @@
 #[cfg(test)]
 mod tests;
 
-pub use crate::subject::{Random, Request};
-
 use crate::{
     choice::Chooser,
     diagram::{self, Window},
@@ -15,7 +13,7 @@ use crate::{
     scenario::{Scenario, check::TIME_MAX},
     shrink::{self, Runner, Shrunk},
     story,
-    subject::{AnyService, Model, Subject},
+    subject::{AnyService, Model, Random, Request, Subject},
     sweep::{Failure, Shard, Sweep},
     world::World,
 };

@@ -6,7 +6,7 @@
 
 use super::World;
 use crate::{choice::Stream, oracle::Oracle, outcome::Counter};
-use iosdb_checker::linearize::{Verdict, judge, judge_with_witness};
+use iosdb_checker::{Verdict, judge, judge_with_witness};
 use std::collections::BTreeMap;
 
 /// Probability, per million, that a run is judged without the order of execution.
