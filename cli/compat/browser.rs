@@ -6,12 +6,11 @@
 //! This file is a test of the package `sim`, because only that package links the simulator.
 
 use iosdb_sim::{
-    diagram::{
-        Window, diagram, html,
-        model::{Counts, Diagram},
+    Scenario,
+    internals::{
+        diagram::{Counts, Diagram, Window, diagram, html},
+        world::World,
     },
-    scenario::Scenario,
-    world::World,
 };
 use std::{path::Path, process::Command};
 

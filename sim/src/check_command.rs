@@ -112,8 +112,8 @@ fn text(name: &str, model: Model, history: &History, verdict: &Verdict, micros: 
             let picture = picture::draw(history, &illegal.operations);
             let picture: String = picture.lines().map(|line| format!("    {line}\n")).collect();
             let layer = illegal.layer;
-            let told = illegal.describe(history).replace('\n', "\n  ");
-            format!("{name}: illegal ({about}, {layer}, {micros} us)\n  {told}\n{picture}")
+            let reason = illegal.describe(history).replace('\n', "\n  ");
+            format!("{name}: illegal ({about}, {layer}, {micros} us)\n  {reason}\n{picture}")
         }
     }
 }

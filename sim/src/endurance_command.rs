@@ -27,8 +27,8 @@ pub fn endurance(args: &EnduranceArgs) -> (String, bool) {
 
 /// The resource usage of this process; only available on Linux.
 fn usage() -> Usage {
-    let word = |file: &str, place: usize| -> Option<u64> {
-        std::fs::read_to_string(file).ok()?.split_whitespace().nth(place)?.parse().ok()
+    let word = |file: &str, position: usize| -> Option<u64> {
+        std::fs::read_to_string(file).ok()?.split_whitespace().nth(position)?.parse().ok()
     };
     let pages = word("/proc/self/statm", 1);
     Usage { processor: word("/proc/self/schedstat", 0), memory: pages.map(|pages| pages * PAGE) }

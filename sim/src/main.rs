@@ -27,9 +27,8 @@ use indicatif::{ProgressBar, ProgressStyle};
 use iosdb_sim::{
     Counter, Oracle, Scenario,
     internals::{
-        CounterKind, Profile, against_expectation, coverage, generate, idle_part, run_caught,
+        CounterKind, Profile, against_expectation, coverage, generate, idle_part, narrate, run_caught,
         scenario::parse,
-        tell,
         world::{self, World},
     },
 };
@@ -249,7 +248,7 @@ fn explain(file: Option<&Path>, seed: &SeedArgs, events: bool) -> Result<u8, Str
         print(&report::run(&name, &scenario, &outcome));
         outcome
     } else {
-        let story = tell(&mut World::default(), &name, &scenario);
+        let story = narrate(&mut World::default(), &name, &scenario);
         print(&story.text);
         story.outcome
     };

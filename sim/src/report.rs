@@ -18,13 +18,13 @@ use std::{
 pub fn run(name: &str, scenario: &Scenario, outcome: &Outcome) -> String {
     let mut text = String::new();
     head(&mut text, name, scenario).expect("writing to a string cannot fail");
-    for (place, line) in scenario.plan.iter().enumerate() {
+    for (position, line) in scenario.plan.iter().enumerate() {
         // The generated workload is not part of the plan, so every idle line is worth reporting.
-        let mark = if outcome.fired.get(place).copied().unwrap_or(false) { "did " } else { "not " };
+        let mark = if outcome.fired.get(position).copied().unwrap_or(false) { "did " } else { "not " };
         writeln!(text, "  {mark} {line}").expect("writing to a string cannot fail");
     }
-    for (place, over) in scenario.overrides.iter().enumerate() {
-        let mark = if outcome.used.get(place).copied().unwrap_or(false) { "did " } else { "not " };
+    for (position, over) in scenario.overrides.iter().enumerate() {
+        let mark = if outcome.used.get(position).copied().unwrap_or(false) { "did " } else { "not " };
         writeln!(text, "  {mark} {over}").expect("writing to a string cannot fail");
     }
     counts(&mut text, outcome, false).expect("writing to a string cannot fail");

@@ -33,7 +33,7 @@ use std::{
 };
 
 /// Maximum number of failures printed on standard error. The report contains all of them.
-const TOLD_MAX: usize = 20;
+const LISTED_MAX: usize = 20;
 /// Number of seeds for each line of a `--resume` file: about five seconds on one core.
 const CHUNK: u64 = 1000;
 
@@ -203,7 +203,7 @@ fn swept(sweep: &Sweep, clock: &Clock, saver: &mut Saver) -> Result<(Summary, bo
         }
     });
     let seconds = (clock.began.elapsed() - began).as_secs_f64();
-    for failure in campaign.failures.iter().take(TOLD_MAX) {
+    for failure in campaign.failures.iter().take(LISTED_MAX) {
         eprintln!("seed {}: {}", failure.seed, failure.violation);
     }
     let saved = campaign.failures.iter().map(|failure| saver.save(failure)).collect::<Result<_, _>>()?;

@@ -9,11 +9,11 @@ fn sim(folder: &Path, args: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_sim")).current_dir(folder).args(args).output().expect("the simulator starts")
 }
 
-fn check(folder: &Path, args: &[&str], code: i32, said: &str) -> String {
+fn check(folder: &Path, args: &[&str], code: i32, expected: &str) -> String {
     let output = sim(folder, args);
     let text = format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert_eq!(output.status.code(), Some(code), "{args:?}:\n{text}");
-    assert!(text.contains(said), "{args:?} does not say {said:?}:\n{text}");
+    assert!(text.contains(expected), "{args:?} does not say {expected:?}:\n{text}");
     text
 }
 
@@ -45,7 +45,7 @@ fn unusable_input_is_refused_with_exit_2() {
 fn a_bug_that_cannot_be_planted_is_named_with_its_file() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
-    let check = |args: &[&str], code, said: &str| check(folder, &[&["planted"], args].concat(), code, said);
+    let check = |args: &[&str], code, expected: &str| check(folder, &[&["planted"], args].concat(), code, expected);
     check(&["--check"], 2, "cannot read sim/planted");
     std::fs::create_dir_all(folder.join("sim/planted")).unwrap();
     std::fs::write(folder.join("a.rs"), "one two two").unwrap();

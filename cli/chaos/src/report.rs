@@ -6,7 +6,7 @@ use iosdb::{
     options::{Format, Global},
     output::{columns, data, line},
 };
-use iosdb_checker::{Verdict, history::History, judge};
+use iosdb_checker::{Verdict, check, history::History};
 use iosdb_core::time::{Span, Time};
 use serde_json::{Value, json};
 use std::path::PathBuf;
@@ -74,7 +74,7 @@ struct FaultSummary<'r> {
 /// be decided.
 pub fn check_history(history: &History) -> Result<String, String> {
     let operations = history.operations().len();
-    match judge(history) {
+    match check(history) {
         Verdict::Ok { layer, .. } => Ok(format!("{operations} operations are linearizable, by {layer}")),
         Verdict::Illegal(illegal) => Err(format!("the history is not linearizable: {}", illegal.describe(history))),
         Verdict::Unknown { why } => Err(format!("it cannot be decided whether the history is linearizable: {why}")),

@@ -3,12 +3,11 @@
 
 use crate::fixture::{Cluster, TIMEOUT, eventually};
 use iosdb_checker::{
-    Verdict,
+    Verdict, check,
     history::{
         self, Answer, Data, History, LeftOut, Verb,
         store::{self, encode_request},
     },
-    judge,
 };
 use iosdb_client::driver::Driver;
 use iosdb_core::{
@@ -77,7 +76,7 @@ fn a_history_with_faults_is_linearizable_and_no_acknowledged_write_is_lost() {
     let done =
         history.operations().iter().filter(|operation| matches!(operation.outcome, history::Outcome::Done { .. }));
     let (all, done) = (history.operations().len(), done.count());
-    match judge(&history) {
+    match check(&history) {
         Verdict::Ok { layer, .. } => {
             println!("{all} operations, {done} done, {} kept: linearizable by {layer}", kept.len())
         }

@@ -10,13 +10,12 @@
 #![expect(clippy::disallowed_types, reason = "a benchmark reads the clock")]
 
 use iosdb_checker::{
-    Verdict,
+    Verdict, check, check_with_witness,
     history::{Answer, Data, History, Outcome, Verb, foreign},
     internals::{
         Store,
         blackbox::{self, Failure, Means},
     },
-    judge, judge_with_witness,
 };
 use rand_chacha::{
     ChaCha8Rng,
@@ -70,7 +69,7 @@ fn report(histories: &[(String, History)], others: &BTreeMap<String, f64>) {
                 Err(Failure::Undecided(_)) => "unknown",
             }
         });
-        let certified = median(3, || drop(judge(history)));
+        let certified = median(3, || drop(check(history)));
         logs += bare.ln();
         let ratio = others.get(name).map(|other| (bare / other, name));
         let text = ratio.map_or(String::new(), |(bare, _)| format!("{bare:.4}"));
@@ -186,7 +185,7 @@ fn generated() -> Vec<(String, History)> {
 fn witness() {
     let (history, order) = history(7, 1_000_000, 64, 0, Load::Store { keys: 10_000 });
     let micros = median(ROUNDS_LARGE, || {
-        assert!(matches!(judge_with_witness(&history, &order), Verdict::Ok { .. }), "the order is right");
+        assert!(matches!(check_with_witness(&history, &order), Verdict::Ok { .. }), "the order is right");
     });
     println!("replay of {} operations in their order: {:.1} ms", order.len(), micros / 1000.0);
 }
@@ -199,7 +198,7 @@ fn crowd() {
     ] {
         let (history, _) = history(11, 5000, 40, 1, load);
         let mut verdict = Verdict::Unknown { why: String::new() };
-        let micros = median(ROUNDS_LARGE, || verdict = judge(&history));
+        let micros = median(ROUNDS_LARGE, || verdict = check(&history));
         let text = match verdict {
             Verdict::Ok { .. } => "ok",
             Verdict::Illegal(_) => "illegal",

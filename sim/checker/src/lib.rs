@@ -11,7 +11,7 @@
 //! history.end(10, put, done(Answer::Written { modified: None }));
 //! let get = history.invoke(20, 2, vec![Verb::Get { key: "k".into() }]);
 //! history.end(30, get, done(Answer::Missing));
-//! assert!(matches!(iosdb_checker::judge(&history), iosdb_checker::Verdict::Illegal(_)));
+//! assert!(matches!(iosdb_checker::check(&history), iosdb_checker::Verdict::Illegal(_)));
 //! ```
 //!
 //! [`history`] records and parses histories, also those of other systems. An [`Illegal`] verdict names a few operations
@@ -20,7 +20,7 @@
 pub mod history;
 mod linearize;
 
-pub use linearize::{Illegal, Layer, Verdict, decide, judge, judge_with_witness, narrow, picture};
+pub use linearize::{Illegal, Layer, Verdict, check, check_with_witness, decide, narrow, picture};
 
 /// What the benchmark needs beyond the API.
 #[doc(hidden)]

@@ -28,8 +28,8 @@ pub enum Stream {
     DiskLatency,
     /// Whether a disk operation takes much longer than usual.
     DiskSlow,
-    /// The fate of an unsynced write in a power loss.
-    WriteFate,
+    /// The outcome of an unsynced write in a power loss.
+    WriteEffect,
     /// The sectors of a torn write that reach the disk.
     Tear,
     /// The bytes that rot, and their new contents.

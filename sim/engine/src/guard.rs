@@ -37,18 +37,18 @@ fn guarded<R>(run: impl FnOnce() -> R) -> (Option<R>, String) {
 
 /// Calls `run`. A panic becomes an error with its message.
 pub fn caught<R>(run: impl FnOnce() -> R) -> Result<R, String> {
-    let (result, said) = guarded(run);
-    result.ok_or(said)
+    let (result, message) = guarded(run);
+    result.ok_or(message)
 }
 
 /// Runs a scenario. A panic, such as a failed assertion in the core, is reported as a violation.
 pub fn run_caught(run: &mut impl FnMut(&Scenario) -> Outcome, scenario: &Scenario) -> Outcome {
-    let (result, said) = guarded(|| run(scenario));
-    let text = format!("an assertion does not hold: {said}");
+    let (result, message) = guarded(|| run(scenario));
+    let text = format!("an assertion does not hold: {message}");
     match result {
         Some(mut outcome) => {
             // The world detects a panicking node itself, but only the panic hook knows the location.
-            if let Some(violation) = outcome.violation.as_mut().filter(|_| !said.is_empty()) {
+            if let Some(violation) = outcome.violation.as_mut().filter(|_| !message.is_empty()) {
                 violation.text = text;
             }
             outcome

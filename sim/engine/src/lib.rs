@@ -82,6 +82,6 @@ pub mod internals {
         guard::run_caught,
         outcome::{CounterKind, Sent, against_expectation, idle_part},
         shrink::{BUDGET, Runner, shrink},
-        story::tell,
+        story::narrate,
     };
 }

@@ -125,8 +125,8 @@ pub struct UnknownOracle(pub String);
 impl fmt::Display for UnknownOracle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "unknown oracle \"{}\"; there are", self.0)?;
-        for (place, oracle) in Oracle::ALL.iter().enumerate() {
-            write!(f, "{} {oracle}", if place == 0 { "" } else { "," })?;
+        for (position, oracle) in Oracle::ALL.iter().enumerate() {
+            write!(f, "{} {oracle}", if position == 0 { "" } else { "," })?;
         }
         Ok(())
     }
@@ -154,7 +154,7 @@ pub struct Violation {
 
 impl Violation {
     /// The part of the text that is equal when the same defect shows in another run: the sentence without members,
-    /// views, indexes and contents. Oracles that judge a whole run count as one property each.
+    /// views, indexes and contents. Oracles that check a whole run count as one property each.
     pub fn property(&self) -> String {
         if self.oracle.needs_a_whole_run() {
             return String::new();
@@ -206,8 +206,8 @@ mod tests {
 
     #[test]
     fn every_name_reads_back_and_an_unknown_one_is_answered_with_all_names() {
-        for (place, oracle) in Oracle::ALL.iter().enumerate() {
-            assert_eq!(*oracle as usize, place);
+        for (position, oracle) in Oracle::ALL.iter().enumerate() {
+            assert_eq!(*oracle as usize, position);
             assert_eq!(oracle.to_string().parse(), Ok(*oracle));
         }
         let error = "agremeent".parse::<Oracle>().unwrap_err().to_string();

@@ -445,8 +445,8 @@ mod tests {
         two.count(Counter::Invalid);
         one.merge(&two);
         assert_eq!((one.get(Counter::Pauses), one.get(Counter::Invalid), one.get(Counter::Fetches)), (5, 1, 0));
-        for (place, counter) in Counter::ALL.iter().enumerate() {
-            assert_eq!(*counter as usize, place);
+        for (position, counter) in Counter::ALL.iter().enumerate() {
+            assert_eq!(*counter as usize, position);
         }
     }
 }

@@ -49,9 +49,9 @@ impl Shard {
         (seeds.end - seeds.start).saturating_sub(self.index).div_ceil(self.of)
     }
 
-    /// The seed at position `place` of this shard.
-    pub fn seed(self, seeds: &Range<u64>, place: u64) -> u64 {
-        seeds.start + self.index + place * self.of
+    /// The seed at position `position` of this shard.
+    pub fn seed(self, seeds: &Range<u64>, position: u64) -> u64 {
+        seeds.start + self.index + position * self.of
     }
 }
 
@@ -149,11 +149,11 @@ impl Sweep {
                     cut_short.fetch_or(next.load(Ordering::Relaxed) < total, Ordering::Relaxed);
                     break;
                 }
-                let place = next.fetch_add(1, Ordering::Relaxed);
-                if place >= total {
+                let position = next.fetch_add(1, Ordering::Relaxed);
+                if position >= total {
                     break;
                 }
-                let failed = self.one(make, &mut runner, self.shard.seed(&self.seeds, place), &mut own);
+                let failed = self.one(make, &mut runner, self.shard.seed(&self.seeds, position), &mut own);
                 progress(failed);
             }
             sum.lock().expect("no thread panics while it joins sums").join(own);
@@ -173,7 +173,7 @@ impl Sweep {
     pub fn split(&self, clock: Nanos) -> Split {
         let total = self.shard.count(&self.seeds);
         let runs = total.min(MEASURED);
-        let seeds = (0..runs).map(|place| self.shard.seed(&self.seeds, place * total / runs));
+        let seeds = (0..runs).map(|position| self.shard.seed(&self.seeds, position * total / runs));
         world::World::default().measure(seeds.map(|seed| generate(self.profile, seed)), clock)
     }
 
@@ -302,7 +302,9 @@ mod tests {
         for (start, end, of) in [(0, 10, 3), (5, 6, 2), (7, 7, 2), (0, 4, 9)] {
             let mut all: Vec<u64> = (0..of)
                 .map(|index| Shard { index, of })
-                .flat_map(|shard| (0..shard.count(&(start..end))).map(move |place| shard.seed(&(start..end), place)))
+                .flat_map(|shard| {
+                    (0..shard.count(&(start..end))).map(move |position| shard.seed(&(start..end), position))
+                })
                 .collect();
             all.sort_unstable();
             assert_eq!(all, (start..end).collect::<Vec<_>>());
@@ -326,7 +328,7 @@ mod tests {
         {
             let sweep = Sweep { profile: Profile::Calm, seeds, shard, jobs: 1 };
             let seeds = |sweep: &Sweep| -> Vec<u64> {
-                (0..sweep.shard.count(&sweep.seeds)).map(|place| sweep.shard.seed(&sweep.seeds, place)).collect()
+                (0..sweep.shard.count(&sweep.seeds)).map(|position| sweep.shard.seed(&sweep.seeds, position)).collect()
             };
             let together: Vec<u64> = sweep.chunks(7).flat_map(|chunk| seeds(&chunk)).collect();
             assert_eq!(together, seeds(&sweep));

@@ -25,7 +25,7 @@ pub const CAMPAIGNS: [u64; 3] = [0, 1_000_000, 2_000_000];
 const PROFILE: &str = "planted";
 
 /// The time limit of a campaign. A bug may cause an endless loop in which no oracle is asked.
-const PATIENCE: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 /// The interval at which a running campaign is polled.
 const GLANCE: Duration = Duration::from_millis(20);
 
@@ -154,8 +154,8 @@ fn shrunk(simulator: &Path, scenario: &Path) -> Result<Small, String> {
     let made = run(&["shrink".as_ref(), scenario.as_ref(), "-o".as_ref(), file.as_ref()])?;
     let seconds = began.elapsed().as_secs_f64();
     if !made.status.success() {
-        let said = String::from_utf8_lossy(&made.stderr);
-        return Err(format!("{} does not shrink: {}", scenario.display(), said.trim_end()));
+        let message = String::from_utf8_lossy(&made.stderr);
+        return Err(format!("{} does not shrink: {}", scenario.display(), message.trim_end()));
     }
     let text = fs::read_to_string(&file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
     let lines = text.lines().filter(|line| !line.starts_with('#') && !line.trim().is_empty()).count();
@@ -191,11 +191,11 @@ fn campaign(simulator: &Path, seeds: std::ops::Range<u64>, found: &Path) -> Resu
         .stderr(Stdio::null())
         .spawn()
         .map_err(broken)?;
-    let mut left = PATIENCE.as_millis() / GLANCE.as_millis();
+    let mut left = TIMEOUT.as_millis() / GLANCE.as_millis();
     while child.try_wait().map_err(broken)?.is_none() {
         if left == 0 {
             child.kill().and_then(|()| child.wait()).map_err(broken)?;
-            return Err(format!("seeds {}..{} hang: none was done with in {PATIENCE:?}", seeds.start, seeds.end));
+            return Err(format!("seeds {}..{} hang: none was done with in {TIMEOUT:?}", seeds.start, seeds.end));
         }
         left -= 1;
         #[expect(clippy::disallowed_methods, reason = "another process is waited for; no run depends on it")]

@@ -149,9 +149,9 @@ mod tests {
         format!("[[edit]]\nfile = \"a.rs\"\nfind = \"{find}\"\nreplace = \"{replace}\"\n")
     }
 
-    fn refused(text: &str, said: &str) {
+    fn refused(text: &str, message: &str) {
         let error = Spec::parse("name", text).unwrap_err();
-        assert!(error.contains(said), "{text}: {error}");
+        assert!(error.contains(message), "{text}: {error}");
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! The clients of a study: each is the real client state machine on its own machine, with one request always pending.
 
-use super::cluster::{Cluster, Content, Item, WARM_UP};
+use super::cluster::{Cluster, Content, Scheduled, WARM_UP};
 use bytes::Bytes;
 use iosdb_core::{
     client::{Ask, Client, ClientInput, ClientOptions, ClientOutput, EndpointId, OperationId, Outcome},
@@ -14,7 +14,7 @@ use iosdb_sim::internals::{
 use iosdb_store::{Operation, request};
 
 /// The client deadline, longer than any run.
-const PATIENCE: Span = Span::secs(3600);
+const TIMEOUT: Span = Span::secs(3600);
 
 /// Maximum pause of a client between two requests. Without a pause, clients that once waited for each other continue in
 /// a fixed cycle, and the figures describe that cycle instead of the cluster.
@@ -65,7 +65,7 @@ impl Cluster<'_> {
             // requests and stay there.
             let begun = Time::ZERO + Span(WARM_UP.0 / 2);
             let at = begun + Span(self.choose.between(0, 40_000_000, Stream::Think, &[u64::from(name)]));
-            self.queue.put(at, Class::Ready, Item::Begin { client: name });
+            self.queue.put(at, Class::Ready, Scheduled::Begin { client: name });
         }
     }
 
@@ -79,7 +79,7 @@ impl Cluster<'_> {
         let client = self.client(name);
         client.begun = (client.begun.0 + 1, now);
         let operation = OperationId(client.begun.0);
-        let (payload, deadline) = (client.payload.clone(), now + PATIENCE);
+        let (payload, deadline) = (client.payload.clone(), now + TIMEOUT);
         self.feed_client(
             name,
             ClientInput::Submit {
@@ -179,7 +179,7 @@ impl Cluster<'_> {
                 let (number, _) = self.client(client).begun;
                 let words = [u64::from(client), number];
                 let thinks = self.choose.span((Span::ZERO, THINK), Stream::Think, &words);
-                self.queue.put(now + thinks, Class::Ready, Item::Begin { client });
+                self.queue.put(now + thinks, Class::Ready, Scheduled::Begin { client });
             }
             ClientOutput::Learned { endpoint, address } => {
                 let mut members = (0..self.setup.nodes).map(NodeId);
@@ -208,6 +208,6 @@ impl Cluster<'_> {
             Some((handle, _)) => drop(self.queue.cancel(handle)),
             None => {}
         }
-        client.timer = Some((self.queue.put(at, Class::Ready, Item::ClientTimer { client: name }), at));
+        client.timer = Some((self.queue.put(at, Class::Ready, Scheduled::ClientTimer { client: name }), at));
     }
 }

@@ -4,13 +4,13 @@
 //! unless the setup says so, and traffic is measured instead of checked. The sweeps of seeds therefore do not pay for
 //! it. Messages travel as values and count with their encoded size.
 //!
-//! During [`WARM_UP`] the cluster is founded, elects a leader and opens sessions. Then the fault occurs and the
+//! During [`WARM_UP`] the cluster is bootstrapped, elects a leader and opens sessions. Then the fault occurs and the
 //! measurement begins, both at the same instant, so that the figures include the first effects of the fault.
 
 use super::{
     clients::{Connection, SimClient},
     meter::{Figures, Meter},
-    setup::{SLOW, Setup, Trouble},
+    setup::{Fault, SLOW, Setup},
     wires::Wires,
 };
 use bytes::Bytes;
@@ -36,7 +36,7 @@ pub const WARM_UP: Span = Span::secs(4);
 
 /// A scheduled event.
 #[derive(Debug)]
-pub(super) enum Item {
+pub(super) enum Scheduled {
     /// A frame reaches the switch.
     Switch(Parcel),
     /// A frame reaches its receiver.
@@ -94,7 +94,7 @@ pub(super) enum Content {
 }
 
 #[derive(Debug)]
-struct Member {
+struct Machine {
     node: Option<Node<Store>>,
     disk: SimDisk,
     clock: Clock,
@@ -111,9 +111,9 @@ struct Member {
 pub(super) struct Cluster<'a> {
     pub(super) setup: &'a Setup,
     pub(super) choose: Chooser,
-    pub(super) queue: EventQueue<Item>,
+    pub(super) queue: EventQueue<Scheduled>,
     wires: Wires,
-    members: Vec<Member>,
+    members: Vec<Machine>,
     pub(super) clients: Vec<SimClient>,
     pub(super) connections: Vec<Connection>,
     pub(super) meter: Meter,
@@ -145,7 +145,7 @@ impl<'a> Cluster<'a> {
             choose,
             queue: EventQueue::default(),
             wires: Wires::new(nodes + clients, conditions.bits_per_second, conditions.hop),
-            members: (0..setup.nodes).map(|id| Member::new(setup, choose, NodeId(id))).collect(),
+            members: (0..setup.nodes).map(|id| Machine::new(setup, choose, NodeId(id))).collect(),
             clients: Vec::new(),
             connections: Vec::new(),
             meter: Meter::new(nodes),
@@ -158,10 +158,10 @@ impl<'a> Cluster<'a> {
         // Members start at different times, so that they do not run in lockstep.
         for node in (0..setup.nodes).map(NodeId) {
             let at = Time(choose.between(0, 10_000_000, Stream::Start, &[u64::from(node.0)]));
-            cluster.queue.put(at, Class::Ready, Item::Start { node });
+            cluster.queue.put(at, Class::Ready, Scheduled::Start { node });
         }
         cluster.create_clients();
-        cluster.queue.put(Time::ZERO + WARM_UP, Class::Ready, Item::Measure);
+        cluster.queue.put(Time::ZERO + WARM_UP, Class::Ready, Scheduled::Measure);
         cluster
     }
 
@@ -198,15 +198,15 @@ impl<'a> Cluster<'a> {
         self.queue.now()
     }
 
-    fn process_item(&mut self, item: Item) {
+    fn process_item(&mut self, item: Scheduled) {
         self.events += 1;
         self.digest = mix(self.digest.rotate_left(5) ^ self.now().0);
         match item {
-            Item::Switch(parcel) => self.forward(parcel),
-            Item::Arrive(parcel) => self.arrive(parcel),
-            Item::Start { node } => self.start(node),
-            Item::Link { node, peer, up } => self.feed(node, Input::Link { peer, up }),
-            Item::Turn { node } => {
+            Scheduled::Switch(parcel) => self.forward(parcel),
+            Scheduled::Arrive(parcel) => self.arrive(parcel),
+            Scheduled::Start { node } => self.start(node),
+            Scheduled::Link { node, peer, up } => self.feed(node, Input::Link { peer, up }),
+            Scheduled::Turn { node } => {
                 let member = self.member(node);
                 member.turn = false;
                 let due = member.node.as_ref().and_then(Node::deadline);
@@ -214,11 +214,11 @@ impl<'a> Cluster<'a> {
                     self.feed(node, Input::Wake);
                 }
             }
-            Item::Timer { node } => self.timer(node),
-            Item::DiskDone { node, op } => self.disk_done(node, op),
-            Item::ClientTimer { client } => self.client_timer(client),
-            Item::Begin { client } => self.ask(client),
-            Item::Measure => self.measure(),
+            Scheduled::Timer { node } => self.timer(node),
+            Scheduled::DiskDone { node, op } => self.disk_done(node, op),
+            Scheduled::ClientTimer { client } => self.client_timer(client),
+            Scheduled::Begin { client } => self.ask(client),
+            Scheduled::Measure => self.measure(),
         }
     }
 
@@ -244,14 +244,14 @@ impl<'a> Cluster<'a> {
         let now = self.now();
         if let Some(at) = self.wires.leave(now, usize::from(from), bytes) {
             self.meter.sends(usize::from(from), bytes);
-            self.queue.put(at, Class::Ready, Item::Switch(Parcel { from, to, bytes, content }));
+            self.queue.put(at, Class::Ready, Scheduled::Switch(Parcel { from, to, bytes, content }));
         }
     }
 
     fn forward(&mut self, parcel: Parcel) {
         let (now, from, to) = (self.now(), usize::from(parcel.from), usize::from(parcel.to));
         if let Some(at) = self.wires.forward(now, from, to, parcel.bytes) {
-            self.queue.put(at, Class::Ready, Item::Arrive(parcel));
+            self.queue.put(at, Class::Ready, Scheduled::Arrive(parcel));
         }
     }
 
@@ -283,7 +283,7 @@ impl<'a> Cluster<'a> {
 
     // ---- Members.
 
-    fn member(&mut self, node: NodeId) -> &mut Member {
+    fn member(&mut self, node: NodeId) -> &mut Machine {
         &mut self.members[usize::from(node.0)]
     }
 
@@ -301,8 +301,8 @@ impl<'a> Cluster<'a> {
             if peer != id && self.member(peer).node.is_some() {
                 // Time for a handshake.
                 let at = now + self.wires.distance(usize::from(id.0), usize::from(peer.0)).times(2);
-                self.queue.put(at, Class::Ready, Item::Link { node: id, peer, up: true });
-                self.queue.put(at, Class::Ready, Item::Link { node: peer, peer: id, up: true });
+                self.queue.put(at, Class::Ready, Scheduled::Link { node: id, peer, up: true });
+                self.queue.put(at, Class::Ready, Scheduled::Link { node: peer, peer: id, up: true });
             }
         }
         self.schedule(id);
@@ -358,7 +358,7 @@ impl<'a> Cluster<'a> {
         let around = (Span(member.sync.0 / 2), Span(member.sync.0 / 2 * 3));
         let takes = choose.span(around, Stream::DiskLatency, &[u64::from(id.0), op.0]);
         if member.disk.submit(op, 1, action, takes) {
-            self.queue.put(now + takes, Class::Ready, Item::DiskDone { node: id, op });
+            self.queue.put(now + takes, Class::Ready, Scheduled::DiskDone { node: id, op });
         }
     }
 
@@ -370,7 +370,7 @@ impl<'a> Cluster<'a> {
         self.meter.syncs();
         let (_, next) = self.member(id).disk.complete(op);
         if let Some((op, takes)) = next {
-            self.queue.put(now + takes, Class::Ready, Item::DiskDone { node: id, op });
+            self.queue.put(now + takes, Class::Ready, Scheduled::DiskDone { node: id, op });
         }
         self.feed(id, Input::Disk { op, result: DiskResult::Done });
     }
@@ -395,7 +395,7 @@ impl<'a> Cluster<'a> {
         let Some((deadline, timer)) = member.node.as_ref().and_then(Node::deadline) else { return };
         if timer == Timer::Turn {
             if !mem::replace(&mut member.turn, true) {
-                self.queue.put(now, Class::Turn, Item::Turn { node: id });
+                self.queue.put(now, Class::Turn, Scheduled::Turn { node: id });
             }
             return;
         }
@@ -405,7 +405,7 @@ impl<'a> Cluster<'a> {
             Some((handle, _)) => drop(self.queue.cancel(handle)),
             None => {}
         }
-        member.timer = Some((self.queue.put(at, Class::Ready, Item::Timer { node: id }), at));
+        member.timer = Some((self.queue.put(at, Class::Ready, Scheduled::Timer { node: id }), at));
     }
 
     // ---- Faults.
@@ -418,18 +418,18 @@ impl<'a> Cluster<'a> {
         let leader = leading.max().map_or(NodeId(0), |(_, leader)| leader);
         self.leader = leader;
         let nodes = self.setup.nodes;
-        let nth = |place: u8| NodeId((leader.0 + place) % nodes);
-        let trouble = self.setup.trouble;
+        let nth = |position: u8| NodeId((leader.0 + position) % nodes);
+        let fault = self.setup.fault;
         for (from, to) in (0..nodes).flat_map(|from| (0..nodes).map(move |to| (from, to))) {
-            if from != to && trouble.cuts(from, to, nodes) {
+            if from != to && fault.cuts(from, to, nodes) {
                 self.wires.cut(usize::from(nth(from).0), usize::from(nth(to).0));
             }
         }
-        match trouble {
-            Trouble::LeaderKilled => self.kill(leader, true),
-            Trouble::LeaderSilent => self.kill(leader, false),
-            Trouble::FollowerDead => self.kill(nth(1), false),
-            Trouble::FollowerSlow => {
+        match fault {
+            Fault::LeaderKilled => self.kill(leader, true),
+            Fault::LeaderSilent => self.kill(leader, false),
+            Fault::FollowerDead => self.kill(nth(1), false),
+            Fault::FollowerSlow => {
                 self.wires.slow_down(usize::from(nth(1).0), SLOW);
                 let member = self.member(nth(1));
                 member.sync = member.sync.times(SLOW);
@@ -448,18 +448,18 @@ impl<'a> Cluster<'a> {
         }
         for peer in (0..self.setup.nodes).map(NodeId).filter(|peer| *peer != id) {
             let at = now + self.wires.distance(usize::from(id.0), usize::from(peer.0));
-            self.queue.put(at, Class::Ready, Item::Link { node: peer, peer: id, up: false });
+            self.queue.put(at, Class::Ready, Scheduled::Link { node: peer, peer: id, up: false });
         }
-        for place in 0..self.connections.len() {
-            let Connection { client, node, .. } = self.connections[place];
+        for position in 0..self.connections.len() {
+            let Connection { client, node, .. } = self.connections[position];
             if node == id {
-                self.send(id.0, self.setup.nodes + client, 0, Content::Broken(ConnectionId(place as u64)));
+                self.send(id.0, self.setup.nodes + client, 0, Content::Broken(ConnectionId(position as u64)));
             }
         }
     }
 }
 
-impl Member {
+impl Machine {
     /// A machine with a formatted disk that has not started yet.
     fn new(setup: &Setup, choose: Chooser, id: NodeId) -> Self {
         let configuration = setup.configuration().expect("the caller checks the setup");

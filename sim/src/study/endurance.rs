@@ -9,7 +9,7 @@ use super::{
     cluster::Cluster,
     findings::Finding,
     meter::Figures,
-    setup::{Conditions, MODES, Setup, Trouble},
+    setup::{Conditions, Fault, MODES, Setup},
 };
 use iosdb_core::time::Span;
 use std::fmt::Write;
@@ -63,7 +63,7 @@ pub fn setup(snapshot_interval: u64, seed: u64) -> Setup {
         segment: (SEGMENT, 512),
         ..Conditions::default()
     };
-    Setup { nodes: 3, replication: 2, mode: MODES[0], trouble: Trouble::None, conditions, seed }
+    Setup { nodes: 3, replication: 2, mode: MODES[0], fault: Fault::None, conditions, seed }
 }
 
 /// Runs a cluster for this many commits, in stretches. `usage` is called after each.

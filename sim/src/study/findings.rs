@@ -4,7 +4,7 @@
 use super::{
     Part, Run, Study,
     meter::Figures,
-    setup::{MODES, Mode, Setup, Trouble},
+    setup::{Fault, MODES, Mode, Setup},
 };
 use iosdb_core::options::Participant;
 
@@ -159,10 +159,10 @@ pub fn gaps_in_timeouts(study: &Study) -> Vec<(&Run, Vec<f64>)> {
 
 fn outages(study: &Study) -> Option<Finding> {
     let worst = |(run, gaps): (&Run, Vec<f64>)| {
-        let Setup { nodes, replication, mode, trouble, .. } = &run.setup;
+        let Setup { nodes, replication, mode, fault, .. } = &run.setup;
         Ratio {
             value: gaps[gaps.len() - 1],
-            at: format!("{}, n={nodes}, Q2={replication}, {}", trouble.name(), mode.name),
+            at: format!("{}, n={nodes}, Q2={replication}, {}", fault.name(), mode.name),
         }
     };
     let worst: Vec<Ratio> = gaps_in_timeouts(study).into_iter().map(worst).collect();
@@ -175,12 +175,12 @@ fn outages(study: &Study) -> Option<Finding> {
 
 fn followers(study: &Study) -> Vec<Finding> {
     let runs: Vec<&Run> = study.part(Part::Followers).collect();
-    let about = |trouble: Trouble| {
+    let about = |fault: Fault| {
         let ratio = |runs: &[&Run]| {
             let healthy = runs[0].figures.latency[2].0 as f64;
-            let bad = runs.iter().find(|run| run.setup.trouble == trouble)?;
+            let bad = runs.iter().find(|run| run.setup.fault == fault)?;
             // Clients connected to the slow member itself have to wait for it.
-            if bad.setup.options().participant == Participant::Forward && trouble == Trouble::FollowerSlow {
+            if bad.setup.options().participant == Participant::Forward && fault == Fault::FollowerSlow {
                 return None;
             }
             let Setup { replication, mode, .. } = &bad.setup;
@@ -191,10 +191,10 @@ fn followers(study: &Study) -> Vec<Finding> {
         };
         let ratios: Vec<Ratio> = runs.chunks(3).filter_map(ratio).collect();
         (!ratios.is_empty()).then(|| Finding {
-            claim: format!("{}: 99th percentile within {FOLLOWER_MAX} times the healthy one", trouble.name()),
+            claim: format!("{}: 99th percentile within {FOLLOWER_MAX} times the healthy one", fault.name()),
             found: range(&ratios),
             holds: ratios.iter().all(|ratio| ratio.value <= FOLLOWER_MAX),
         })
     };
-    [Trouble::FollowerDead, Trouble::FollowerSlow].into_iter().filter_map(about).collect()
+    [Fault::FollowerDead, Fault::FollowerSlow].into_iter().filter_map(about).collect()
 }

@@ -145,7 +145,7 @@ impl Meter {
     /// Computes the figures. `leader` is the leader at the start of the measurement.
     pub fn conclude(mut self, now: Time, leader: usize, digest: u64) -> Figures {
         self.latencies.sort_unstable();
-        let total = |place: usize| self.sent[place] + self.received[place];
+        let total = |position: usize| self.sent[position] + self.received[position];
         Figures {
             commits: self.latencies.len() as u64,
             measured: now.since(self.since.expect("a run ends after measuring began")),

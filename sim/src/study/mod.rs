@@ -31,7 +31,7 @@ pub mod wires;
 
 use iosdb_sim::internals::choice::mix;
 use meter::Figures;
-use setup::{Conditions, Mode, Setup, Trouble};
+use setup::{Conditions, Fault, Mode, Setup};
 use std::sync::{
     Mutex,
     atomic::{AtomicUsize, Ordering},
@@ -103,15 +103,15 @@ impl Plan {
         setups
     }
 
-    fn setup(&self, nodes: u8, replication: u8, mode: Mode, trouble: Trouble) -> Setup {
-        Setup { nodes, replication, mode, trouble, conditions: self.conditions.clone(), seed: self.seed }
+    fn setup(&self, nodes: u8, replication: u8, mode: Mode, fault: Fault) -> Setup {
+        Setup { nodes, replication, mode, fault, conditions: self.conditions.clone(), seed: self.seed }
     }
 
     fn grid(&self) -> Vec<Setup> {
         let mut setups = Vec::new();
         for nodes in &self.nodes {
             for replication in 1..=Setup::majority(*nodes) {
-                let cells = self.modes.iter().map(|mode| self.setup(*nodes, replication, *mode, Trouble::None));
+                let cells = self.modes.iter().map(|mode| self.setup(*nodes, replication, *mode, Fault::None));
                 setups.extend(cells);
             }
         }
@@ -125,8 +125,8 @@ impl Plan {
         clusters.extend(self.modes.iter().take(1).flat_map(|mode| [(3, 2, *mode), (TYPICAL, 2, *mode)]));
         let mut setups = Vec::new();
         for (nodes, replication, mode) in clusters {
-            for trouble in Trouble::OUTAGES {
-                let setup = self.setup(nodes, replication, mode, trouble);
+            for fault in Fault::OUTAGES {
+                let setup = self.setup(nodes, replication, mode, fault);
                 setups.extend((0..u64::from(self.tries)).map(|nth| Setup { seed: self.seed + nth, ..setup.clone() }));
             }
         }
@@ -137,8 +137,8 @@ impl Plan {
         let mut setups = Vec::new();
         for mode in &self.modes {
             for replication in 1..=Setup::majority(TYPICAL) {
-                let troubles = [Trouble::None, Trouble::FollowerDead, Trouble::FollowerSlow];
-                setups.extend(troubles.map(|trouble| self.setup(TYPICAL, replication, *mode, trouble)));
+                let faults = [Fault::None, Fault::FollowerDead, Fault::FollowerSlow];
+                setups.extend(faults.map(|fault| self.setup(TYPICAL, replication, *mode, fault)));
             }
         }
         setups
@@ -151,10 +151,10 @@ impl Plan {
         let runs = Mutex::new(Vec::new());
         let work = || {
             loop {
-                let place = next.fetch_add(1, Ordering::Relaxed);
-                let Some((part, setup)) = setups.get(place) else { break };
+                let position = next.fetch_add(1, Ordering::Relaxed);
+                let Some((part, setup)) = setups.get(position) else { break };
                 let run = Run { part: *part, setup: setup.clone(), figures: cluster::run(setup) };
-                runs.lock().expect("no thread panics while it adds a run").push((place, run));
+                runs.lock().expect("no thread panics while it adds a run").push((position, run));
                 progress();
             }
         };
@@ -164,7 +164,7 @@ impl Plan {
             }
         });
         let mut runs = runs.into_inner().expect("no thread panics while it adds a run");
-        runs.sort_by_key(|(place, _)| *place);
+        runs.sort_by_key(|(position, _)| *position);
         Study { plan: self, runs: runs.into_iter().map(|(_, run)| run).collect() }
     }
 }

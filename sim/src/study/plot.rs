@@ -87,11 +87,11 @@ impl Plot {
             let style = format!(r#"stroke="{colour}" stroke-dasharray="{dashes}""#);
             writeln!(svg, r#"<polyline points="{}" fill="none" stroke-width="2" {style}/>"#, line.join(" "))?;
             for (a, b) in &series.points {
-                let said = format!("{}: {a}, {}", escape(&series.name), short(*b));
+                let title = format!("{}: {a}, {}", escape(&series.name), short(*b));
                 let (a, b) = (x(*a), y(*b));
                 writeln!(
                     svg,
-                    r#"<circle cx="{a:.1}" cy="{b:.1}" r="3" fill="{colour}"><title>{said}</title></circle>"#
+                    r#"<circle cx="{a:.1}" cy="{b:.1}" r="3" fill="{colour}"><title>{title}</title></circle>"#
                 )?;
             }
         }

@@ -67,7 +67,7 @@ impl Eq for Mode {}
 /// The fault that occurs when the measurement begins. `L` is the leader at that time, and `a`, `b`... are the members
 /// after it by id.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Trouble {
+pub enum Fault {
     None,
     /// L's process dies; its peers and clients are notified.
     LeaderKilled,
@@ -94,32 +94,32 @@ pub enum Trouble {
 /// The factor by which a slow follower is slower.
 pub const SLOW: u64 = 10;
 
-impl Trouble {
+impl Fault {
     /// Faults that may cost the leader its leadership.
-    pub const OUTAGES: [Trouble; 8] = [
-        Trouble::LeaderKilled,
-        Trouble::LeaderSilent,
-        Trouble::QuorumLost,
-        Trouble::Constrained,
-        Trouble::Chained,
-        Trouble::Bridge,
-        Trouble::LeaderMute,
-        Trouble::LeaderDeaf,
+    pub const OUTAGES: [Fault; 8] = [
+        Fault::LeaderKilled,
+        Fault::LeaderSilent,
+        Fault::QuorumLost,
+        Fault::Constrained,
+        Fault::Chained,
+        Fault::Bridge,
+        Fault::LeaderMute,
+        Fault::LeaderDeaf,
     ];
 
     pub fn name(self) -> &'static str {
         match self {
-            Trouble::None => "none",
-            Trouble::LeaderKilled => "leader killed",
-            Trouble::LeaderSilent => "leader without power",
-            Trouble::QuorumLost => "quorum lost but for a hub",
-            Trouble::Constrained => "leader cut off, a hub left",
-            Trouble::Chained => "chained",
-            Trouble::Bridge => "bridge",
-            Trouble::LeaderMute => "leader mute (one-way)",
-            Trouble::LeaderDeaf => "leader deaf (one-way)",
-            Trouble::FollowerDead => "follower dead",
-            Trouble::FollowerSlow => "follower slow",
+            Fault::None => "none",
+            Fault::LeaderKilled => "leader killed",
+            Fault::LeaderSilent => "leader without power",
+            Fault::QuorumLost => "quorum lost but for a hub",
+            Fault::Constrained => "leader cut off, a hub left",
+            Fault::Chained => "chained",
+            Fault::Bridge => "bridge",
+            Fault::LeaderMute => "leader mute (one-way)",
+            Fault::LeaderDeaf => "leader deaf (one-way)",
+            Fault::FollowerDead => "follower dead",
+            Fault::FollowerSlow => "follower slow",
         }
     }
 
@@ -127,12 +127,12 @@ impl Trouble {
     pub fn cuts(self, from: u8, to: u8, nodes: u8) -> bool {
         let bridge = nodes / 2;
         match self {
-            Trouble::QuorumLost => from != 1 && to != 1,
-            Trouble::Constrained => from == 0 || to == 0 || from != 1 && to != 1,
-            Trouble::Chained => from.abs_diff(to) > 1,
-            Trouble::Bridge => from != bridge && to != bridge && (from < bridge) != (to < bridge),
-            Trouble::LeaderMute => from == 0,
-            Trouble::LeaderDeaf => to == 0,
+            Fault::QuorumLost => from != 1 && to != 1,
+            Fault::Constrained => from == 0 || to == 0 || from != 1 && to != 1,
+            Fault::Chained => from.abs_diff(to) > 1,
+            Fault::Bridge => from != bridge && to != bridge && (from < bridge) != (to < bridge),
+            Fault::LeaderMute => from == 0,
+            Fault::LeaderDeaf => to == 0,
             _ => false,
         }
     }
@@ -186,7 +186,7 @@ pub struct Setup {
     /// The size of a phase 2 quorum. A phase 1 quorum is the smallest that intersects all of them.
     pub replication: u8,
     pub mode: Mode,
-    pub trouble: Trouble,
+    pub fault: Fault,
     pub conditions: Conditions,
     /// The seed of all random choices.
     pub seed: u64,
@@ -234,12 +234,12 @@ mod tests {
     use super::*;
 
     /// Pairs of members that can communicate in both directions.
-    fn pairs(trouble: Trouble, nodes: u8) -> String {
-        let letter = |place: u8| char::from(b"Labcdefgh"[usize::from(place)]);
+    fn pairs(fault: Fault, nodes: u8) -> String {
+        let letter = |position: u8| char::from(b"Labcdefgh"[usize::from(position)]);
         let mut text = String::new();
         for from in 0..nodes {
             for to in from + 1..nodes {
-                if !trouble.cuts(from, to, nodes) && !trouble.cuts(to, from, nodes) {
+                if !fault.cuts(from, to, nodes) && !fault.cuts(to, from, nodes) {
                     text += &format!("{}{} ", letter(from), letter(to));
                 }
             }
@@ -249,12 +249,12 @@ mod tests {
 
     #[test]
     fn partial_partitions_leave_the_links_they_are_known_for() {
-        assert_eq!(pairs(Trouble::None, 3), "La Lb ab");
-        assert_eq!(pairs(Trouble::QuorumLost, 5), "La ab ac ad");
-        assert_eq!(pairs(Trouble::Constrained, 5), "ab ac ad");
-        assert_eq!(pairs(Trouble::Chained, 5), "La ab bc cd");
-        assert_eq!(pairs(Trouble::Bridge, 5), "La Lb ab bc bd cd");
-        assert_eq!(pairs(Trouble::LeaderMute, 3), "ab");
-        assert!(Trouble::LeaderDeaf.cuts(1, 0, 3) && !Trouble::LeaderDeaf.cuts(0, 1, 3));
+        assert_eq!(pairs(Fault::None, 3), "La Lb ab");
+        assert_eq!(pairs(Fault::QuorumLost, 5), "La ab ac ad");
+        assert_eq!(pairs(Fault::Constrained, 5), "ab ac ad");
+        assert_eq!(pairs(Fault::Chained, 5), "La ab bc cd");
+        assert_eq!(pairs(Fault::Bridge, 5), "La Lb ab bc bd cd");
+        assert_eq!(pairs(Fault::LeaderMute, 3), "ab");
+        assert!(Fault::LeaderDeaf.cuts(1, 0, 3) && !Fault::LeaderDeaf.cuts(0, 1, 3));
     }
 }

@@ -3,7 +3,7 @@
 use super::{
     Part, Run, Study,
     findings::{Finding, gaps_in_timeouts},
-    setup::{Setup, Trouble},
+    setup::{Fault, Setup},
 };
 use iosdb_core::time::Span;
 
@@ -126,7 +126,7 @@ fn cluster_cells(setup: &Setup) -> [String; 4] {
 fn outages(study: &Study) -> Table {
     let mut rows = Vec::new();
     for (run, gaps) in gaps_in_timeouts(study) {
-        let mut cells = vec![run.setup.trouble.name().to_string()];
+        let mut cells = vec![run.setup.fault.name().to_string()];
         cells.extend(cluster_cells(&run.setup));
         cells.push(format!("{:.2}", gaps[gaps.len() / 2]));
         cells.push(format!("{:.2}", gaps[gaps.len() - 1]));
@@ -137,7 +137,7 @@ fn outages(study: &Study) -> Table {
         title: "the longest time without any answer after a failure of the leader, as clients see it, in \
                 election timeouts"
             .to_string(),
-        head: vec!["trouble", "n", "Q2", "Q1", "mode", "median", "worst", "tries"],
+        head: vec!["fault", "n", "Q2", "Q1", "mode", "median", "worst", "tries"],
         rows,
     }
 }
@@ -145,16 +145,16 @@ fn outages(study: &Study) -> Table {
 fn followers(study: &Study) -> Table {
     let runs: Vec<&Run> = study.part(Part::Followers).collect();
     let row = |runs: &[&Run]| {
-        let p99 = |place: usize| millis(runs[place].figures.latency[2]);
+        let p99 = |position: usize| millis(runs[position].figures.latency[2]);
         let mut cells = cluster_cells(&runs[0].setup).to_vec();
         cells.push(format!("{:.1}", p99(0)));
-        for place in 1..runs.len() {
-            cells.push(format!("{:.1}", p99(place)));
-            cells.push(format!("{:.2}", p99(place) / p99(0)));
+        for position in 1..runs.len() {
+            cells.push(format!("{:.1}", p99(position)));
+            cells.push(format!("{:.2}", p99(position) / p99(0)));
         }
         cells
     };
-    assert!(runs.chunks(3).all(|runs| runs[0].setup.trouble == Trouble::None), "the healthy run comes first");
+    assert!(runs.chunks(3).all(|runs| runs[0].setup.fault == Fault::None), "the healthy run comes first");
     Table {
         title: "99th percentile of latency in ms with one follower dead, or ten times slower, and how many times the \
                 healthy one that is"
@@ -167,7 +167,7 @@ fn followers(study: &Study) -> Table {
 /// A CSV file with one line per run.
 pub fn csv(study: &Study) -> String {
     let mut text = String::from(
-        "part,n,q2,q1,mode,trouble,seed,commits,measured_ns,commits_per_s,p50_ns,p90_ns,p99_ns,messages,\
+        "part,n,q2,q1,mode,fault,seed,commits,measured_ns,commits_per_s,p50_ns,p90_ns,p99_ns,messages,\
          busiest_bytes,leader_out_bytes,syncs,longest_gap_ns,failed,elections\n",
     );
     for Run { part, setup, figures } in &study.runs {
@@ -176,7 +176,7 @@ pub fn csv(study: &Study) -> String {
         text += &format!(
             "{},{nodes},{replication},{recovery},{mode},\"{}\",{},{},{},{:.3},{p50},{p90},{p99},{},{},{},{},{},{},{}\n",
             part.name(),
-            setup.trouble.name(),
+            setup.fault.name(),
             setup.seed,
             figures.commits,
             figures.measured.0,

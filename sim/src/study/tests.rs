@@ -64,7 +64,7 @@ fn clients_are_answered_again_after_the_leader_is_lost() {
         ..small(&[Part::Outages, Part::Followers], &[])
     };
     let study = plan.run(2, &|| {});
-    let dead = |run: &&Run| matches!(run.setup.trouble, Trouble::LeaderKilled | Trouble::LeaderMute);
+    let dead = |run: &&Run| matches!(run.setup.fault, Fault::LeaderKilled | Fault::LeaderMute);
     assert!(study.part(Part::Outages).filter(dead).all(|run| run.figures.elections > 0), "somebody else leads");
     assert!(findings(&study).iter().all(|finding| finding.holds), "{:?}", findings(&study));
 }

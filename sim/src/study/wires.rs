@@ -71,13 +71,13 @@ impl Wires {
 
     /// From now on frames from one endpoint to the other are lost.
     pub fn cut(&mut self, from: usize, to: usize) {
-        let place = self.place(from, to);
-        self.cut[place] = true;
+        let position = self.position(from, to);
+        self.cut[position] = true;
     }
 
     /// Whether frames in this direction are lost.
     pub fn is_cut(&self, from: usize, to: usize) -> bool {
-        self.cut[self.place(from, to)]
+        self.cut[self.position(from, to)]
     }
 
     /// Divides the bandwidth of an endpoint by this factor, and multiplies its distance by it.
@@ -97,7 +97,7 @@ impl Wires {
         (Span(nanos * slow), self.hop.times(slow))
     }
 
-    fn place(&self, from: usize, to: usize) -> usize {
+    fn position(&self, from: usize, to: usize) -> usize {
         from * self.wires.len() + to
     }
 }

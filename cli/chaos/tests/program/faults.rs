@@ -2,8 +2,8 @@
 
 use crate::{assert_success, ios_chaos, report};
 use iosdb_checker::{
+    check,
     history::{History, Outcome},
-    judge,
 };
 use serde_json::Value;
 use std::{fs, path::Path, process::Output};
@@ -36,7 +36,7 @@ fn a_short_run_injects_four_faults_and_checks_the_history() {
     // The saved history passes the checker again, and a falsified one fails.
     let text = fs::read_to_string(root.path().join("history.jsonl")).unwrap();
     let history: History = text.parse().unwrap();
-    assert!(judge(&history).is_ok() && history.operations().len() as u64 >= done);
+    assert!(check(&history).is_ok() && history.operations().len() as u64 >= done);
     let swapped = history.operations().iter().position(|operation| {
         let Outcome::Done { answers, .. } = &operation.outcome else { return false };
         answers.iter().any(|answer| matches!(answer, iosdb_checker::history::Answer::Written { .. }))
@@ -48,7 +48,7 @@ fn a_short_run_injects_four_faults_and_checks_the_history() {
     };
     let lie: String = text.lines().map(|line| lied(line) + "\n").collect();
     assert_ne!(lie, text);
-    assert!(!judge(&lie.parse().unwrap()).is_ok(), "a write that took effect was reported as not done");
+    assert!(!check(&lie.parse().unwrap()).is_ok(), "a write that took effect was reported as not done");
 }
 
 #[test]

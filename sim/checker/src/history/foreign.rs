@@ -249,7 +249,7 @@ impl Event<'_> {
             "release" => Answer::Deleted { found: true },
             "delete" => match self.value {
                 Edn::Bool(found) => Answer::Deleted { found: *found },
-                _ => Answer::Untold,
+                _ => Answer::Unrecorded,
             },
             "exists" => match self.value {
                 Edn::Bool(there) => Answer::Exists { there: *there, modified: None },
@@ -259,8 +259,8 @@ impl Event<'_> {
             _ => {
                 let micro = self.micro_operations()?;
                 let alike = request.len() == micro.len();
-                let answers = request.iter().zip(&micro).map(|(verb, (_, _, told))| match verb {
-                    Verb::Get { .. } => value(told),
+                let answers = request.iter().zip(&micro).map(|(verb, (_, _, observed))| match verb {
+                    Verb::Get { .. } => value(observed),
                     _ => Answer::Written { modified: None },
                 });
                 return if alike { Ok(answers.collect()) } else { Err(unlike("as many answers as were asked for")) };

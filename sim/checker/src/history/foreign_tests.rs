@@ -1,7 +1,7 @@
 //! Tests of the parser for foreign histories: correct interpretation, and errors for invalid input.
 
 use super::{foreign::*, *};
-use crate::linearize::{Verdict, judge, picture};
+use crate::linearize::{Verdict, check, picture};
 
 const LOG: &str = "INFO  jepsen.core - Worker 0 starting
 INFO  jepsen.util - 0\t:invoke\t:write\t3
@@ -20,10 +20,10 @@ fn a_log_of_a_register_is_read() {
     let (history, model) = read(LOG, None, None).unwrap();
     assert_eq!((history.operations().len(), model), (4, Model::Register));
     assert_eq!(history.operations()[0].outcome, Outcome::Unknown);
-    assert!(judge(&history).is_ok(), "{history}");
+    assert!(check(&history).is_ok(), "{history}");
     let wrong = LOG.replace(":ok\t:read\t4", ":ok\t:read\t3");
     let history = read(&wrong, None, None).unwrap().0;
-    let Verdict::Illegal(illegal) = judge(&history) else { panic!("4 is what it reads") };
+    let Verdict::Illegal(illegal) = check(&history) else { panic!("4 is what it reads") };
     assert_eq!(illegal.operations, [0, 1, 3]);
     let picture = picture::draw(&history, &illegal.operations);
     assert_eq!(
@@ -52,18 +52,18 @@ fn a_failed_cas_tells_a_false_condition_in_a_log_alone() {
     let maps =
         write(|process, kind, f, value| format!("{{:process {process} :type :{kind} :f :{f} :value {value}}}\n"));
     let log = write(|process, kind, f, value| format!("INFO  jepsen.util - {process}\t:{kind}\t:{f}\t{value}\n"));
-    let judged = [&maps, &log].map(|text| judge(&read(text, None, None).unwrap().0).is_ok());
-    assert_eq!(judged, [true, false]);
+    let checked = [&maps, &log].map(|text| check(&read(text, None, None).unwrap().0).is_ok());
+    assert_eq!(checked, [true, false]);
     // As maps, the cas must not have taken effect either.
     let happened = maps.replace(":ok :f :read :value 3", ":ok :f :read :value 4");
-    assert!(!judge(&read(&happened, None, None).unwrap().0).is_ok());
+    assert!(!check(&read(&happened, None, None).unwrap().0).is_ok());
 }
 
 #[test]
 fn maps_are_read_and_their_model_is_found() {
     let invoke = |process: u64, rest: &str| format!("{{:process {process}, :type :invoke, {rest}}}\n");
     let ok = |process: u64, rest: &str| format!("{{:process {process}, :type :ok, {rest}}}\n");
-    let both = |asked: &str, told: &str| invoke(0, asked) + &ok(0, told);
+    let both = |asked: &str, observed: &str| invoke(0, asked) + &ok(0, observed);
     let append = both(":f :append, :key \"0\", :value \"x\"", ":f :append, :key \"0\", :value \"x\"");
     let get = |value: &str| both(":f :get :key \"0\" :value nil", &format!(":f :get :key \"0\" :value {value}"));
     let txn =
@@ -86,7 +86,7 @@ fn maps_are_read_and_their_model_is_found() {
         (lock("acquire") + &lock("acquire"), Model::Lock, false),
     ] {
         let (history, found) = read(&text, None, None).unwrap_or_else(|error| panic!("{error}\n{text}"));
-        assert_eq!((found, judge(&history).is_ok()), (model, good), "{text}");
+        assert_eq!((found, check(&history).is_ok()), (model, good), "{text}");
     }
 }
 

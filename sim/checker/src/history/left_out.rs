@@ -46,7 +46,7 @@ impl LeftOut {
                 Answer::Count(count) => {
                     *count -= self.up_to(*revision).checked_sub(1).map_or(0, |last| self.revisions[last].1);
                 }
-                Answer::Missing | Answer::Omitted | Answer::Deleted { .. } | Answer::Error(_) | Answer::Untold => {}
+                Answer::Missing | Answer::Omitted | Answer::Deleted { .. } | Answer::Error(_) | Answer::Unrecorded => {}
             }
         }
         renumber(revision);

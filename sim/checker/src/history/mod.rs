@@ -149,7 +149,7 @@ pub enum Answer {
     /// The service rejected the whole request. This never occurs in a correct history.
     Error(String),
     /// The verb was executed, but its answer is unknown, as in some foreign histories.
-    Untold,
+    Unrecorded,
 }
 
 impl Answer {
@@ -302,24 +302,24 @@ impl History {
         }
         for operation in parts.into_iter().flat_map(|part| part.operations) {
             let ended = operation.ended;
-            let place = events.len();
-            events.push((operation.began.time, 0, place, Some(operation)));
+            let position = events.len();
+            events.push((operation.began.time, 0, position, Some(operation)));
             if let Some(ended) = ended {
-                events.push((ended.time, 1, place, None));
+                events.push((ended.time, 1, position, None));
             }
         }
-        // Both lists below are ordered by `place`, the position of an operation's beginning among the unsorted events.
+        // Both lists below are ordered by the position of an operation's beginning among the unsorted events.
         let mut order: Vec<usize> = (0..events.len()).collect();
         order.sort_by_key(|&at| (events[at].0, events[at].1, events[at].2));
         let mut ids = vec![None; events.len()];
         for at in order {
-            let (time, _, place, operation) = &mut events[at];
+            let (time, _, position, operation) = &mut events[at];
             match operation.take() {
                 Some(Operation { process, request, stale, outcome, .. }) => {
-                    ids[*place] = Some((merged.begin(*time, process, request, stale), outcome));
+                    ids[*position] = Some((merged.begin(*time, process, request, stale), outcome));
                 }
                 None => {
-                    let (id, mut outcome) = ids[*place].take().expect("an operation ends after it begins");
+                    let (id, mut outcome) = ids[*position].take().expect("an operation ends after it begins");
                     left_out.remove_from(&mut outcome);
                     merged.end(*time, id, outcome);
                 }

@@ -121,7 +121,7 @@ struct Keys<'h> {
     joined: Vec<u32>,
     /// For each key, its group and its position there.
     group: Vec<u32>,
-    place: Vec<u32>,
+    position: Vec<u32>,
     prefixes: Vec<&'h Data>,
     counted: bool,
     /// The size of the longest value written and of the longest key, and the maximum number of verbs in an operation.
@@ -135,7 +135,7 @@ impl<'h> Keys<'h> {
             names: Interner::default(),
             joined: Vec::new(),
             group: Vec::new(),
-            place: Vec::new(),
+            position: Vec::new(),
             prefixes: Vec::new(),
             counted: false,
             longest: (0, 0),
@@ -233,7 +233,7 @@ impl<'h> Keys<'h> {
         }
         let mut groups: Vec<Vec<u32>> = Vec::new();
         self.group = vec![NONE; count as usize];
-        self.place = vec![0; count as usize];
+        self.position = vec![0; count as usize];
         for key in 0..count {
             let root = self.root(key);
             if self.group[root as usize] == NONE {
@@ -245,18 +245,18 @@ impl<'h> Keys<'h> {
         }
         for group in &mut groups {
             group.sort_unstable_by_key(|key| self.names.entries()[*key as usize].1);
-            for (place, key) in group.iter().enumerate() {
-                self.place[*key as usize] = place as u32;
+            for (position, key) in group.iter().enumerate() {
+                self.position[*key as usize] = position as u32;
             }
         }
         groups
     }
 
-    fn place_of(&self, key: &Data) -> Option<u32> {
+    fn index_of(&self, key: &Data) -> Option<u32> {
         if let [(_, only)] = self.names.entries() {
             return (*only == &key.0[..]).then_some(0);
         }
-        self.names.find(0, &key.0).map(|key| self.place[key as usize])
+        self.names.find(0, &key.0).map(|key| self.position[key as usize])
     }
 }
 
@@ -280,11 +280,11 @@ fn compile<'h>(history: &'h History, keys: &Keys<'h>, group: &[u32], ids: &[u32]
         is_cell &= matches!(parts, [Part::Key(..)]);
         ops.push(op);
     }
-    let initial = |(place, key): (u32, &u32)| {
+    let initial = |(position, key): (u32, &u32)| {
         let name = Data(bytes::Bytes::copy_from_slice(keys.names.entries()[*key as usize].1));
         match history.initial().get(&name) {
-            Some(value) => compiler.values.number(place, &value.0),
-            None => Values::missing(place),
+            Some(value) => compiler.values.number(position, &value.0),
+            None => Values::missing(position),
         }
     };
     let initial = (0..).zip(group).map(initial).collect();
@@ -298,18 +298,18 @@ fn observe<'h>(operation: &'h Operation, keys: &Keys<'h>, values: &mut Values<'h
         match verb {
             Verb::Append { .. } => appends = true,
             Verb::Cas { key, expected: Some(expected), .. } => {
-                keys.place_of(key).into_iter().for_each(|place| values.observe(place, &expected.0));
+                keys.index_of(key).into_iter().for_each(|position| values.observe(position, &expected.0));
             }
             _ => {}
         }
         let Outcome::Done { answers, .. } = &operation.outcome else { continue };
         match (verb, answers.get(at)) {
             (Verb::Get { key }, Some(Answer::Value { value, .. })) => {
-                keys.place_of(key).into_iter().for_each(|place| values.observe(place, &value.0));
+                keys.index_of(key).into_iter().for_each(|position| values.observe(position, &value.0));
             }
             (Verb::List { keys_only: false, .. }, Some(Answer::List { pairs, .. })) => {
                 for (key, value, _) in pairs {
-                    keys.place_of(key).into_iter().for_each(|place| values.observe(place, &value.0));
+                    keys.index_of(key).into_iter().for_each(|position| values.observe(position, &value.0));
                 }
             }
             _ => {}
@@ -328,16 +328,16 @@ struct Compiler<'k, 'h> {
 impl<'h> Compiler<'_, 'h> {
     fn op(&mut self, id: usize, operation: &'h Operation) -> Op {
         let from = self.parts.len();
-        let told = match &operation.outcome {
+        let observed = match &operation.outcome {
             Outcome::Done { answers, .. } => Some(&answers[..]),
             _ => None,
         };
-        if told.is_some_and(|told| told.len() != operation.request.len()) {
+        if observed.is_some_and(|observed| observed.len() != operation.request.len()) {
             self.parts.push(Part::Key(0, Act::Never));
         } else {
-            let alone = told.is_none() && operation.request.len() == 1;
+            let alone = observed.is_none() && operation.request.len() == 1;
             for (at, verb) in operation.request.iter().enumerate() {
-                let part = self.part(verb, told.map_or(&Answer::Untold, |told| &told[at]), alone);
+                let part = self.part(verb, observed.map_or(&Answer::Unrecorded, |observed| &observed[at]), alone);
                 self.parts.push(part);
             }
         }
@@ -364,26 +364,26 @@ impl<'h> Compiler<'_, 'h> {
         if let Verb::List { prefix, limit, from, keys_only } = verb {
             return self.list(prefix, *limit, from, *keys_only, answer);
         }
-        let Some(key) = verb.key().map(|key| self.keys.place_of(key).expect("every key of a history is known")) else {
+        let Some(key) = verb.key().map(|key| self.keys.index_of(key).expect("every key of a history is known")) else {
             return match answer {
                 Answer::Count(count) => Part::Count(*count),
-                Answer::Untold => Part::Key(0, Act::Nothing),
+                Answer::Unrecorded => Part::Key(0, Act::Nothing),
                 _ => Part::Key(0, Act::Never),
             };
         };
         let missing = Values::missing(key);
         let values = &mut self.values;
         let act = match (verb, answer) {
-            (Verb::Get { .. } | Verb::Exists { .. }, Answer::Untold) => Act::Nothing,
+            (Verb::Get { .. } | Verb::Exists { .. }, Answer::Unrecorded) => Act::Nothing,
             (Verb::Get { .. }, Answer::Value { value, .. }) => Act::Is(values.number(key, &value.0)),
             (Verb::Get { .. }, Answer::Missing) => Act::Is(missing),
             (Verb::Exists { .. }, Answer::Exists { there: true, .. }) => Act::IsNot(missing),
             (Verb::Exists { .. }, Answer::Exists { there: false, .. }) => Act::Is(missing),
-            (Verb::Put { value, .. }, Answer::Untold | Answer::Written { .. }) => {
+            (Verb::Put { value, .. }, Answer::Unrecorded | Answer::Written { .. }) => {
                 Act::Put(values.number(key, &value.0))
             }
-            (Verb::Append { value, .. }, Answer::Untold | Answer::Written { .. }) => Act::Append(&value.0),
-            (Verb::Delete { .. }, Answer::Untold) => Act::Put(missing),
+            (Verb::Append { value, .. }, Answer::Unrecorded | Answer::Written { .. }) => Act::Append(&value.0),
+            (Verb::Delete { .. }, Answer::Unrecorded) => Act::Put(missing),
             (Verb::Delete { .. }, Answer::Deleted { found: true }) => Act::Remove,
             (Verb::Delete { .. }, Answer::Deleted { found: false }) => Act::Is(missing),
             (Verb::Cas { expected, value, .. }, answer) => {
@@ -394,8 +394,8 @@ impl<'h> Compiler<'_, 'h> {
                     Answer::NotSwapped { .. } => Act::IsNot(expected),
                     // An optional operation can be left out where it would change nothing, so it always counts as a
                     // swap.
-                    Answer::Untold if optional => Act::Swap(expected, value),
-                    Answer::Untold => Act::MaybeSwap(expected, value),
+                    Answer::Unrecorded if optional => Act::Swap(expected, value),
+                    Answer::Unrecorded => Act::MaybeSwap(expected, value),
                     _ => Act::Never,
                 }
             }
@@ -406,20 +406,20 @@ impl<'h> Compiler<'_, 'h> {
 
     fn list(&mut self, prefix: &Data, limit: u32, from: &Data, keys_only: bool, answer: &'h Answer) -> Part<'h> {
         let Answer::List { pairs, more } = answer else {
-            return Part::Key(0, if *answer == Answer::Untold { Act::Nothing } else { Act::Never });
+            return Part::Key(0, if *answer == Answer::Unrecorded { Act::Nothing } else { Act::Never });
         };
         let group = self.keys.group[self.keys.names.find(0, &prefix.0).expect("prefixes are keys") as usize];
         let names = self.keys.names.entries();
         let is_asked_for = |name: &[u8]| name.starts_with(&prefix.0) && *name >= from.0[..];
         let inside = (0..names.len()).filter(|key| self.keys.group[*key] == group && is_asked_for(names[*key].1));
-        let places = inside.map(|key| self.keys.place[key]);
-        let (from, to) = places.fold((NONE, 0), |(from, to), place| (from.min(place), to.max(place + 1)));
+        let positions = inside.map(|key| self.keys.position[key]);
+        let (from, to) = positions.fold((NONE, 0), |(from, to), position| (from.min(position), to.max(position + 1)));
         let mut listed = Vec::with_capacity(pairs.len());
         for (key, value, _) in pairs {
-            let Some(place) = self.keys.place_of(key).filter(|place| (from..to).contains(place)) else {
+            let Some(position) = self.keys.index_of(key).filter(|position| (from..to).contains(position)) else {
                 return Part::Key(0, Act::Never);
             };
-            listed.push((place, if keys_only { NONE } else { self.values.number(place, &value.0) }));
+            listed.push((position, if keys_only { NONE } else { self.values.number(position, &value.0) }));
         }
         Part::List { from, to, limit, pairs: listed, more: *more }
     }
@@ -457,11 +457,11 @@ impl<'h> Classes<'h> {
             let size = (self.table.len() * 2).max(64);
             let old = std::mem::replace(&mut self.table, vec![(NONE, NONE, NONE); size]);
             for entry in old.into_iter().filter(|entry| entry.2 != NONE) {
-                let at = self.place(entry.0, entry.1);
+                let at = self.position(entry.0, entry.1);
                 self.table[at] = entry;
             }
         }
-        let at = self.place(seen, written);
+        let at = self.position(seen, written);
         if self.table[at].2 == NONE {
             self.table[at] = (seen, written, self.count);
             self.count += 1;
@@ -470,7 +470,7 @@ impl<'h> Classes<'h> {
         self.table[at].2
     }
 
-    fn place(&self, seen: u32, written: u32) -> usize {
+    fn position(&self, seen: u32, written: u32) -> usize {
         let mask = self.table.len() - 1;
         let hash = (u64::from(seen) << 32 | u64::from(written)).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
         let mut at = hash as usize & mask;

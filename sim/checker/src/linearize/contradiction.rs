@@ -22,7 +22,7 @@ const STEPS_MAX: u64 = 20_000;
 /// The budget of all attempts together, in operations converted.
 const WORK_MAX: usize = 1_000_000;
 /// The maximum number of states for the naive layer.
-const PLACES_MAX: usize = 20_000;
+const STATES_MAX: usize = 20_000;
 
 /// Finds a small set of operations that contradict each other. `blamed` is the point where the search failed.
 pub fn small(history: &History, blamed: &[usize], layer: Layer) -> Illegal {
@@ -68,7 +68,9 @@ pub(super) enum Use {
 
 fn weaker(operation: &Operation) -> Use {
     match &operation.outcome {
-        Outcome::Done { answers, .. } if answers.iter().any(|answer| answer.changed() || *answer == Answer::Untold) => {
+        Outcome::Done { answers, .. }
+            if answers.iter().any(|answer| answer.changed() || *answer == Answer::Unrecorded) =>
+        {
             Use::Unknown
         }
         _ => Use::Out,
@@ -147,7 +149,7 @@ impl<'h> Parts<'h> {
     fn finish(self, layer: Layer) -> Illegal {
         let (small, operations) = self.build(&self.state);
         let unknown = self.state.iter().filter(|state| **state == Use::Unknown).count();
-        let confirmed = match naive::order_within(&small, PLACES_MAX) {
+        let confirmed = match naive::order_within(&small, STATES_MAX) {
             Err(naive::Failure::Illegal(_)) => "no order of these operations explains their answers",
             Err(naive::Failure::Undecided(_)) => {
                 "no order of these operations explains their answers, according to the search alone"

@@ -58,8 +58,8 @@ impl Demand {
             let end = demand.values.len();
             parts.iter().for_each(|part| demand.writes_any(part, &component.values));
             demand.ranges.push([begin as u32, middle as u32, end as u32]);
-            for place in begin..middle {
-                let value = demand.values[place] as usize;
+            for position in begin..middle {
+                let value = demand.values[position] as usize;
                 if !op.is_unknown() {
                     demand.latest[value] = demand.latest[value].max(op.earliest);
                     demand.lists.push((value as u32, op.deadline, at as u32));
@@ -139,23 +139,23 @@ impl Demand {
         let [begin, middle, end] = self.ranges[op];
         let next = self.ranges[op + 1][0];
         let step = |count: &mut u32| *count = if taken { *count - 1 } else { *count + 1 };
-        for place in begin..middle {
-            let value = self.values[place as usize] as usize;
+        for position in begin..middle {
+            let value = self.values[position as usize] as usize;
             step(&mut self.soft[value]);
             if known {
                 step(&mut self.hard[value]);
             }
         }
-        (middle..end).for_each(|place| step(&mut self.supply[self.values[place as usize] as usize]));
-        (end..next).for_each(|place| step(&mut self.wild[self.values[place as usize] as usize]));
+        (middle..end).for_each(|position| step(&mut self.supply[self.values[position as usize] as usize]));
+        (end..next).for_each(|position| step(&mut self.wild[self.values[position as usize] as usize]));
     }
 
     /// An operation that certainly takes effect may have done so silently, so it no longer needs to observe a value.
     /// With `excused` false this is undone.
     pub fn excuse(&mut self, op: usize, excused: bool) {
         let [begin, middle, _] = self.ranges[op];
-        for place in begin..middle {
-            let hard = &mut self.hard[self.values[place as usize] as usize];
+        for position in begin..middle {
+            let hard = &mut self.hard[self.values[position as usize] as usize];
             *hard = if excused { *hard - 1 } else { *hard + 1 };
         }
     }
@@ -196,8 +196,8 @@ impl Demand {
             return false;
         }
         let (_, kept_from, kept_to) = values.reach(new);
-        let mut places = (from..to).filter(|place| !(kept_from..kept_to).contains(place));
-        lost(old) && old == Values::missing(key) || places.any(|place| lost(values.whole(key)[place as usize]))
+        let mut positions = (from..to).filter(|position| !(kept_from..kept_to).contains(position));
+        lost(old) && old == Values::missing(key) || positions.any(|position| lost(values.whole(key)[position as usize]))
     }
 
     /// The earliest deadline, from `now` on, of an operation that must observe a value.

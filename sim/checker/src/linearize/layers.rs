@@ -75,7 +75,7 @@ fn appends(draw: &mut Draw, number: usize) -> Vec<Verb> {
 
 fn transaction(draw: &mut Draw, number: usize) -> Vec<Verb> {
     let of = if draw.percent(20) { appends } else { kv };
-    (0..1 + draw.below(3)).flat_map(|place| of(draw, number * 4 + place)).collect()
+    (0..1 + draw.below(3)).flat_map(|position| of(draw, number * 4 + position)).collect()
 }
 
 fn lock(draw: &mut Draw, _: usize) -> Vec<Verb> {
@@ -146,8 +146,8 @@ fn compare(history: &History, executed: &[usize], falsified: bool, tally: &mut T
         }
         tally.zones += u32::from(means == Means::Zones);
     }
-    assert_eq!(judge(history).is_ok(), legal, "{history}");
-    assert_eq!(judge_with_witness(history, executed).is_ok(), legal, "{history}");
+    assert_eq!(check(history).is_ok(), legal, "{history}");
+    assert_eq!(check_with_witness(history, executed).is_ok(), legal, "{history}");
     tally.legal += u32::from(legal);
     tally.illegal += u32::from(!legal);
 }

@@ -136,7 +136,7 @@ impl fmt::Display for Described<'_> {
 }
 
 /// Checks a history and reduces any contradiction to a few operations.
-pub fn judge(history: &History) -> Verdict {
+pub fn check(history: &History) -> Verdict {
     match decide(history) {
         Verdict::Illegal(illegal) => Verdict::Illegal(narrow(history, illegal)),
         verdict => verdict,
@@ -164,7 +164,7 @@ pub fn decide(history: &History) -> Verdict {
             match certify(history, &order) {
                 Ok(()) => Verdict::Ok { layer, order },
                 // This layer ignores revisions, so it may be wrong if the history has any.
-                Err(_) if tells_revisions(history) => Verdict::Unknown { why: undecided },
+                Err(_) if has_revisions(history) => Verdict::Unknown { why: undecided },
                 Err(illegal) => {
                     panic!("the {layer} layer gave an order that does not replay: {}", illegal.describe(history))
                 }
@@ -179,13 +179,13 @@ pub fn decide(history: &History) -> Verdict {
 }
 
 /// Whether any answer contains a revision.
-fn tells_revisions(history: &History) -> bool {
+fn has_revisions(history: &History) -> bool {
     history.operations().iter().any(|operation| matches!(operation.outcome, Outcome::Done { revision: Some(_), .. }))
 }
 
 /// Checks a history using the order in which the cluster executed requests, given as numbers of operations. If that
 /// order does not replay, the history is checked on its own, because another order may still be valid.
-pub fn judge_with_witness(history: &History, executed: &[usize]) -> Verdict {
+pub fn check_with_witness(history: &History, executed: &[usize]) -> Verdict {
     // Usually every operation that is done was executed through the log.
     if executed.len() == history.operations().len() && certify(history, executed).is_ok() {
         return Verdict::Ok { layer: Layer::Witness, order: executed.to_vec() };
@@ -194,7 +194,7 @@ pub fn judge_with_witness(history: &History, executed: &[usize]) -> Verdict {
     if certify(history, &order).is_ok() {
         return Verdict::Ok { layer: Layer::Witness, order };
     }
-    judge(history)
+    check(history)
 }
 
 /// Replays the order found by a layer.
@@ -212,7 +212,7 @@ pub fn certify(history: &History, order: &[usize]) -> Result<(), Illegal> {
     let mut replay = Replay::new(history);
     let mut seen = vec![false; operations.len()];
     let mut latest_begin: Option<usize> = None;
-    for (place, &id) in order.iter().enumerate() {
+    for (position, &id) in order.iter().enumerate() {
         let operation = &operations[id];
         if std::mem::replace(&mut seen[id], true) {
             return Err(Illegal {
@@ -234,14 +234,14 @@ pub fn certify(history: &History, order: &[usize]) -> Result<(), Illegal> {
         if latest_begin.is_none_or(|before| operations[before].earliest() < operation.earliest()) {
             latest_begin = Some(id);
         }
-        replay.step(id).map_err(|mismatch| mismatch.explain(history, &order[..place]))?;
+        replay.step(id).map_err(|mismatch| mismatch.explain(history, &order[..position]))?;
     }
     let left_out =
         (0..operations.len()).find(|id| !seen[*id] && matches!(operations[*id].outcome, Outcome::Done { .. }));
     match left_out {
         Some(id) => Err(Illegal {
             operations: vec![id],
-            why: "an operation that is done has no place".into(),
+            why: "an operation that is done is not in the order".into(),
             layer: Layer::Witness,
         }),
         None => Ok(()),
@@ -337,7 +337,7 @@ impl Mismatch {
 /// Whether an operation changed something, or may have.
 fn changed(operation: &Operation) -> bool {
     match &operation.outcome {
-        Outcome::Done { answers, .. } => answers.iter().any(|answer| answer.changed() || *answer == Answer::Untold),
+        Outcome::Done { answers, .. } => answers.iter().any(|answer| answer.changed() || *answer == Answer::Unrecorded),
         Outcome::Unknown => true,
         Outcome::NotDone => false,
     }

@@ -161,7 +161,7 @@ pub fn fits(answered: &[Answer], seen: &[Answer], revisions: bool) -> bool {
     if revisions {
         return answered == seen;
     }
-    let alike = |(answered, seen): (&Answer, &Answer)| *seen == Answer::Untold || bare(answered) == bare(seen);
+    let alike = |(answered, seen): (&Answer, &Answer)| *seen == Answer::Unrecorded || bare(answered) == bare(seen);
     answered.len() == seen.len() && answered.iter().zip(seen).all(alike)
 }
 
@@ -182,6 +182,6 @@ fn bare(answer: &Answer) -> Answer {
         | Answer::Count(_)
         | Answer::Deleted { .. }
         | Answer::Error(_)
-        | Answer::Untold => answer.clone(),
+        | Answer::Unrecorded => answer.clone(),
     }
 }

@@ -10,9 +10,6 @@ use std::collections::BTreeSet;
 
 /// Maximum number of operations, not counting those that are ignored.
 pub const OPERATIONS_MAX: usize = 24;
-/// Maximum number of visited states.
-const VISITED_MAX: usize = 200_000;
-
 /// The reason why no order was found.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Failure {
@@ -22,13 +19,14 @@ pub enum Failure {
     Undecided(String),
 }
 
-/// Finds an order that replays.
+/// Finds an order that replays, as a reference for the other layers.
+#[cfg(test)]
 pub fn order(history: &History) -> Result<Vec<usize>, Failure> {
-    order_within(history, VISITED_MAX)
+    order_within(history, 200_000)
 }
 
-/// The same with a limit on the number of visited states.
-pub fn order_within(history: &History, places: usize) -> Result<Vec<usize>, Failure> {
+/// Finds an order that replays, within a limit on the number of visited states.
+pub fn order_within(history: &History, states_max: usize) -> Result<Vec<usize>, Failure> {
     let operations = history.operations();
     let candidates: Vec<usize> = (0..operations.len())
         .filter(|id| match operations[*id].outcome {
@@ -46,14 +44,14 @@ pub fn order_within(history: &History, places: usize) -> Result<Vec<usize>, Fail
     let mut search = Search {
         replay: Replay::new(history),
         candidates,
-        places,
+        states_max,
         visited: BTreeSet::new(),
         order: Vec::new(),
         longest: Vec::new(),
     };
     match search.from(0) {
         Found::Order => Ok(search.order),
-        Found::TooMuch => Err(Failure::Undecided(format!("an exhaustive search went past {places} places"))),
+        Found::TooMuch => Err(Failure::Undecided(format!("an exhaustive search went past {states_max} states"))),
         Found::Nothing => Err(Failure::Illegal(search.illegal())),
     }
 }
@@ -62,7 +60,7 @@ struct Search<'a> {
     replay: Replay<'a>,
     candidates: Vec<usize>,
     /// The maximum number of visited states.
-    places: usize,
+    states_max: usize,
     /// Operations in effect, as bits over `candidates`, and the resulting state of the store.
     visited: BTreeSet<(u32, Store)>,
     order: Vec<usize>,
@@ -80,28 +78,28 @@ impl Search<'_> {
     /// Continues after the operations `taken` have taken effect.
     fn from(&mut self, taken: u32) -> Found {
         let operations = self.replay.history.operations();
-        let rest = (0..self.candidates.len()).filter(|place| taken >> place & 1 == 0);
+        let rest = (0..self.candidates.len()).filter(|position| taken >> position & 1 == 0);
         // An operation that begins after another one's end cannot come before it.
-        let deadline = rest.clone().map(|place| operations[self.candidates[place]].deadline()).min();
+        let deadline = rest.clone().map(|position| operations[self.candidates[position]].deadline()).min();
         let Some(deadline) = deadline.filter(|deadline| *deadline != u64::MAX) else { return Found::Order };
         if self.order.len() > self.longest.len() {
             self.longest.clone_from(&self.order);
         }
-        if self.visited.len() >= self.places {
+        if self.visited.len() >= self.states_max {
             return Found::TooMuch;
         }
         if !self.visited.insert((taken, self.replay.store.clone())) {
             return Found::Nothing;
         }
-        for place in rest {
-            let id = self.candidates[place];
+        for position in rest {
+            let id = self.candidates[position];
             if operations[id].earliest() > deadline {
                 continue;
             }
             let mark = self.replay.mark();
             if self.replay.step(id).is_ok() {
                 self.order.push(id);
-                match self.from(taken | 1 << place) {
+                match self.from(taken | 1 << position) {
                     Found::Nothing => self.order.pop(),
                     found => return found,
                 };

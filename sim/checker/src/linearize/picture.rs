@@ -66,8 +66,8 @@ fn label(operation: &Operation) -> String {
 }
 
 fn verb_label(verb: &Verb, answer: Option<&Answer>) -> String {
-    let told = match answer {
-        None | Some(Answer::Untold | Answer::Written { .. } | Answer::Swapped { .. }) => String::new(),
+    let observed = match answer {
+        None | Some(Answer::Unrecorded | Answer::Written { .. } | Answer::Swapped { .. }) => String::new(),
         Some(Answer::Value { value, .. }) => format!(": {value:?}"),
         Some(Answer::Missing) => ": none".into(),
         Some(Answer::Omitted) => ": too large".to_string(),
@@ -90,5 +90,5 @@ fn verb_label(verb: &Verb, answer: Option<&Answer>) -> String {
         Verb::Cas { key, expected: Some(expected), value } => format!("cas{} {expected:?} {value:?}", named(key)),
         Verb::Cas { key, expected: None, value } => format!("cas{} none {value:?}", named(key)),
     };
-    asked + &told
+    asked + &observed
 }

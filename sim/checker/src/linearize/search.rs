@@ -167,7 +167,7 @@ impl<'c, 'h> Search<'c, 'h> {
             let (log, end) = (self.log.len(), self.candidates.len());
             self.frames.push(Frame { event, state, log, first, next: first, end });
             match self.next() {
-                Some(place) => (event, state) = place,
+                Some(position) => (event, state) = position,
                 None => {
                     let stuck = self.events[self.farthest] & !END;
                     return Found::Nothing(self.component.ops[stuck as usize].id);
@@ -203,7 +203,7 @@ impl<'c, 'h> Search<'c, 'h> {
     fn walk(&mut self, mut event: usize, state: u32) -> usize {
         while let Some(&what) = self.events.get(event) {
             let op = (what & !END) as usize;
-            let (word, bit) = place(self.slot[op]);
+            let (word, bit) = position(self.slot[op]);
             if what & END == 0 {
                 self.begin(op, state);
             } else if self.taken[word] & bit != 0 {
@@ -255,7 +255,7 @@ impl<'c, 'h> Search<'c, 'h> {
 
     /// Collects the candidates for the end of an operation that has not taken effect.
     fn choose(&mut self, ending: usize, state: u32) {
-        let (word, bit) = place(self.slot[ending]);
+        let (word, bit) = position(self.slot[ending]);
         let may_retire = self.silent[word] & bit != 0;
         if may_retire {
             self.candidates.push((0, NONE));
@@ -388,7 +388,7 @@ impl<'c, 'h> Search<'c, 'h> {
 
     fn is_taken(&self, op: usize) -> bool {
         let slot = self.slot[op];
-        let (word, bit) = place(slot);
+        let (word, bit) = position(slot);
         self.owner[slot as usize] == op as u32 && self.taken[word] & bit != 0
     }
 
@@ -430,7 +430,7 @@ impl<'c, 'h> Search<'c, 'h> {
     }
 
     fn flip_taken(&mut self, op: usize) {
-        let (word, bit) = place(self.slot[op]);
+        let (word, bit) = position(self.slot[op]);
         self.taken[word] ^= bit;
         if self.known[word] & bit != 0 {
             self.hash ^= mix(op as u64);
@@ -440,7 +440,7 @@ impl<'c, 'h> Search<'c, 'h> {
     }
 
     fn mark_silent(&mut self, op: usize) {
-        let (word, bit) = place(self.slot[op]);
+        let (word, bit) = position(self.slot[op]);
         if self.silent[word] & bit == 0 {
             self.silent[word] |= bit;
             self.demand.excuse(op, true);
@@ -450,7 +450,7 @@ impl<'c, 'h> Search<'c, 'h> {
 
     fn enter(&mut self, op: usize) {
         let slot = self.slot[op];
-        let (word, bit) = place(slot);
+        let (word, bit) = position(slot);
         self.owner[slot as usize] = op as u32;
         let known = !self.component.ops[op].is_unknown();
         let of = if self.component.ops[op].writes { &mut self.writers } else { &mut self.observers };
@@ -460,7 +460,7 @@ impl<'c, 'h> Search<'c, 'h> {
 
     /// Removes an operation that has taken effect from the pending ones.
     fn leave(&mut self, op: usize) {
-        let (word, bit) = place(self.slot[op]);
+        let (word, bit) = position(self.slot[op]);
         for mask in [&mut self.observers, &mut self.writers, &mut self.taken, &mut self.silent] {
             mask[word] &= !bit;
         }
@@ -472,13 +472,13 @@ impl<'c, 'h> Search<'c, 'h> {
             let Some(step) = self.log.pop() else { return };
             match step {
                 Step::Begin(op) => {
-                    let (word, bit) = place(self.slot[op as usize]);
+                    let (word, bit) = position(self.slot[op as usize]);
                     self.observers[word] &= !bit;
                     self.writers[word] &= !bit;
                     self.known[word] &= !bit;
                 }
                 Step::End(op, was_silent) => {
-                    let (word, bit) = place(self.slot[op as usize]);
+                    let (word, bit) = position(self.slot[op as usize]);
                     self.enter(op as usize);
                     self.taken[word] |= bit;
                     self.silent[word] = if was_silent { self.silent[word] | bit } else { self.silent[word] & !bit };
@@ -486,7 +486,7 @@ impl<'c, 'h> Search<'c, 'h> {
                 }
                 Step::Take(op) | Step::Retire(op) => self.flip_taken(op as usize),
                 Step::Silent(op) => {
-                    let (word, bit) = place(self.slot[op as usize]);
+                    let (word, bit) = position(self.slot[op as usize]);
                     self.silent[word] &= !bit;
                     self.demand.excuse(op as usize, false);
                 }
@@ -512,7 +512,7 @@ impl<'c, 'h> Search<'c, 'h> {
     }
 }
 
-fn place(slot: u32) -> (usize, u64) {
+fn position(slot: u32) -> (usize, u64) {
     (slot as usize / 64, 1 << (slot % 64))
 }
 

@@ -111,11 +111,11 @@ impl Space {
         if self.table.len() <= count * 2 {
             self.table = vec![u32::MAX; (self.table.len() * 2).max(64)];
             for state in 0..count {
-                let at = self.place(self.values(state as u32));
+                let at = self.position(self.values(state as u32));
                 self.table[at] = state as u32;
             }
         }
-        let at = self.place(&self.scratch);
+        let at = self.position(&self.scratch);
         if self.table[at] == u32::MAX {
             self.table[at] = count as u32;
             self.states.extend_from_slice(&self.scratch);
@@ -123,7 +123,7 @@ impl Space {
         self.table[at]
     }
 
-    fn place(&self, values: &[u32]) -> usize {
+    fn position(&self, values: &[u32]) -> usize {
         let mask = self.table.len() - 1;
         let hash = values.iter().fold(0u64, |hash, value| mix(hash ^ u64::from(*value)));
         let mut at = hash as usize & mask;

@@ -116,12 +116,12 @@ impl Sample {
 
 fn request(draw: &mut Draw, id: usize) -> Vec<Verb> {
     let verbs = if draw.percent(15) { 2 + draw.below(2) } else { 1 };
-    (0..verbs).map(|place| verb(draw, id * 4 + place)).collect()
+    (0..verbs).map(|position| verb(draw, id * 4 + position)).collect()
 }
 
 fn writes_twice(request: &[Verb]) -> bool {
     let keys: Vec<_> = request.iter().filter(|verb| verb.writes()).map(Verb::key).collect();
-    (1..keys.len()).any(|place| keys[..place].contains(&keys[place]))
+    (1..keys.len()).any(|position| keys[..position].contains(&keys[position]))
 }
 
 fn verb(draw: &mut Draw, number: usize) -> Verb {
@@ -186,8 +186,8 @@ impl Mutation {
                 let reads: Vec<usize> =
                     done.into_iter().filter(|id| !sample.planned[*id].request.iter().any(Verb::writes)).collect();
                 let id = pick(draw, &reads)?;
-                let place = sample.taken.iter().position(|taken| *taken == id)?;
-                let earlier = draw.below(place + 1);
+                let position = sample.taken.iter().position(|taken| *taken == id)?;
+                let earlier = draw.below(position + 1);
                 let prefix = sample.taken[..earlier].to_vec();
                 let mut store = Store::default();
                 for other in prefix {
@@ -212,8 +212,8 @@ impl Mutation {
                 let writes: Vec<usize> =
                     done.into_iter().filter(|id| sample.planned[*id].request.iter().any(Verb::writes)).collect();
                 let id = pick(draw, &writes)?;
-                let place = sample.taken.iter().position(|taken| *taken == id)?;
-                let again = place + 1 + draw.below(sample.taken.len() - place);
+                let position = sample.taken.iter().position(|taken| *taken == id)?;
+                let again = position + 1 + draw.below(sample.taken.len() - position);
                 sample.taken.insert(again, id);
                 replay(sample, None);
                 sample.taken.remove(again);
@@ -270,7 +270,7 @@ pub(super) fn without_revisions(sample: &Sample) -> Sample {
     Sample { planned, taken: sample.taken.clone() }
 }
 
-fn naive_says(history: &History) -> bool {
+fn naive_accepts(history: &History) -> bool {
     match naive::order(history) {
         Ok(order) => {
             assert_eq!(certify(history, &order), Ok(()), "{history}");
@@ -281,7 +281,7 @@ fn naive_says(history: &History) -> bool {
     }
 }
 
-fn revision_says(history: &History) -> bool {
+fn revision_accepts(history: &History) -> bool {
     match revision::order(history) {
         Ok(order) => {
             assert_eq!(certify(history, &order), Ok(()), "{history}");
@@ -300,11 +300,11 @@ fn every_layer_accepts_the_histories_of_an_atomic_object() {
     for seed in 0..1500 {
         let sample = Sample::draw(seed, 4 + seed as usize % 13);
         let (history, executed) = sample.history();
-        assert!(naive_says(&history), "seed {seed}\n{history}");
-        assert!(revision_says(&history), "seed {seed}\n{history}");
-        let verdict = judge_with_witness(&history, &executed);
+        assert!(naive_accepts(&history), "seed {seed}\n{history}");
+        assert!(revision_accepts(&history), "seed {seed}\n{history}");
+        let verdict = check_with_witness(&history, &executed);
         assert!(matches!(verdict, Verdict::Ok { layer: Layer::Witness, .. }), "seed {seed}: {verdict:?}\n{history}");
-        assert!(naive_says(&without_revisions(&sample).history().0), "seed {seed}\n{history}");
+        assert!(naive_accepts(&without_revisions(&sample).history().0), "seed {seed}\n{history}");
     }
 }
 
@@ -318,12 +318,12 @@ fn all_layers_agree_on_falsified_histories_and_each_falsification_is_caught() {
                 continue;
             }
             let (history, executed) = sample.history();
-            let legal = naive_says(&history);
-            assert_eq!(revision_says(&history), legal, "{mutation:?}, seed {seed}\n{history}");
-            assert_eq!(judge_with_witness(&history, &executed).is_ok(), legal, "{mutation:?}, seed {seed}\n{history}");
+            let legal = naive_accepts(&history);
+            assert_eq!(revision_accepts(&history), legal, "{mutation:?}, seed {seed}\n{history}");
+            assert_eq!(check_with_witness(&history, &executed).is_ok(), legal, "{mutation:?}, seed {seed}\n{history}");
             tried += 1;
             caught += u32::from(!legal);
-            blind += u32::from(!naive_says(&without_revisions(&sample).history().0));
+            blind += u32::from(!naive_accepts(&without_revisions(&sample).history().0));
         }
         assert!(tried > 800 && caught > 200, "{mutation:?}: {caught} of {tried} caught");
         assert!(blind > 15 && blind <= caught, "{mutation:?}: {blind} of {tried} caught without revisions");
@@ -360,7 +360,7 @@ fn value(text: &str, revision: u64, (created, modified, version): (u64, u64, u64
 }
 
 fn illegal(history: &History) -> Illegal {
-    let Verdict::Illegal(illegal) = judge(history) else { panic!("must not be linearizable:\n{history}") };
+    let Verdict::Illegal(illegal) = check(history) else { panic!("must not be linearizable:\n{history}") };
     illegal
 }
 
@@ -395,7 +395,7 @@ fn two_makers_of_one_revision_contradict_each_other() {
 fn writes_that_were_not_done_are_never_seen_and_unknown_ones_may_be() {
     for (outcome, fine) in [(Outcome::NotDone, false), (Outcome::Unknown, true)] {
         let history = history(vec![(0, Some(1), put("a"), outcome), (2, Some(3), get(), value("a", 1, (1, 1, 1)))]);
-        assert_eq!(judge(&history).is_ok(), fine);
+        assert_eq!(check(&history).is_ok(), fine);
     }
 }
 
@@ -407,7 +407,7 @@ fn an_unknown_write_may_come_late_but_not_before_its_begin() {
             (began, None, put("late"), Outcome::Unknown),
             (10, Some(11), get(), value("late", 2, (1, 2, 2))),
         ]);
-        assert_eq!(judge(&history).is_ok(), fine, "{began}");
+        assert_eq!(check(&history).is_ok(), fine, "{began}");
     }
 }
 
@@ -422,7 +422,7 @@ fn a_search_that_runs_out_of_its_budget_is_said_to_be_undecided() {
     let done = |answer| Outcome::Done { revision: None, answers: vec![answer] };
     let written = || done(Answer::Written { modified: None });
     let history = history((0..30).map(|at| (at, Some(40 + at), put(["a", "b"][at as usize % 2]), written())).collect());
-    assert!(judge(&history).is_ok());
+    assert!(check(&history).is_ok());
     let cut_short = blackbox::order(&history, blackbox::Means::Search, 3);
     assert!(matches!(cut_short, Err(blackbox::Failure::Undecided(why)) if why.contains("30 operations")));
 }
@@ -433,7 +433,7 @@ fn a_search_that_runs_out_of_its_budget_is_said_to_be_undecided() {
 fn large_histories_take_one_walk() {
     let sample = Sample::draw(7, 10_000);
     let (history, executed) = sample.history();
-    let verdict = judge_with_witness(&history, &executed);
+    let verdict = check_with_witness(&history, &executed);
     assert!(matches!(verdict, Verdict::Ok { layer: Layer::Witness, .. }));
     let done = sample.done();
     let known = Sample {
@@ -442,7 +442,7 @@ fn large_histories_take_one_walk() {
     };
     let mut known = known;
     replay(&mut known, None);
-    assert!(matches!(judge(&known.history().0), Verdict::Ok { layer: Layer::Revision, .. }));
+    assert!(matches!(check(&known.history().0), Verdict::Ok { layer: Layer::Revision, .. }));
 }
 
 /// The model was written from the store's description, so both must give the same answers.
@@ -467,12 +467,12 @@ fn the_model_and_the_real_store_answer_alike() {
             // The store refuses a request that writes a key twice.
             _ => std::iter::from_fn(|| Some(request(&mut draw, at))).find(|request| !writes_twice(request)).unwrap(),
         };
-        let place =
+        let position =
             Applied { index: Index(at as u64 + 1), position: 0, log_time: Time::ZERO, caller: Default::default() };
         let mut reply = Vec::new();
         let encoded = encode_request(&request).unwrap();
         if request.iter().any(Verb::writes) {
-            real.apply(&place, &encoded, &mut reply);
+            real.apply(&position, &encoded, &mut reply);
         } else {
             real.query(&encoded, &mut reply);
         }
@@ -526,8 +526,8 @@ fn a_stale_read_sees_only_states_that_once_existed() {
         if !early {
             read(&mut history);
         }
-        assert_eq!(judge_with_witness(&history, &[first, second]).is_ok(), good, "{history}");
-        assert_eq!(judge(&history).is_ok(), good, "{history}");
+        assert_eq!(check_with_witness(&history, &[first, second]).is_ok(), good, "{history}");
+        assert_eq!(check(&history).is_ok(), good, "{history}");
         assert_eq!(naive::order(&history).is_ok(), good, "{history}");
     }
 }

@@ -63,14 +63,14 @@ pub fn leave_out_unseen(history: &History, state: &mut [Use]) {
 }
 
 fn access<'h>(id: usize, operation: &'h Operation, verb: &'h Verb, unknown: bool) -> Option<Access<'h>> {
-    let told = match &operation.outcome {
+    let observed = match &operation.outcome {
         Outcome::Done { answers, .. } if !unknown => answers.first()?,
-        _ => &Answer::Untold,
+        _ => &Answer::Unrecorded,
     };
     let deadline = if unknown { u64::MAX } else { operation.deadline() };
     let began = operation.earliest();
     let nothing = Access { id, unknown, began, deadline, sees: None, denies: false, writes: None, appends: false };
-    match (verb, told) {
+    match (verb, observed) {
         (Verb::Get { .. }, Answer::Value { value, .. }) => Some(Access { sees: Some(Some(value)), ..nothing }),
         (Verb::Get { .. }, Answer::Missing) => Some(Access { sees: Some(None), ..nothing }),
         (Verb::Put { value, .. }, _) => Some(Access { writes: Some(value), ..nothing }),
@@ -78,7 +78,7 @@ fn access<'h>(id: usize, operation: &'h Operation, verb: &'h Verb, unknown: bool
         (Verb::Cas { expected, .. }, Answer::NotSwapped { .. }) => {
             Some(Access { sees: Some(expected.as_ref()), denies: true, ..nothing })
         }
-        (Verb::Cas { expected, value, .. }, told) if unknown || matches!(told, Answer::Swapped { .. }) => {
+        (Verb::Cas { expected, value, .. }, observed) if unknown || matches!(observed, Answer::Swapped { .. }) => {
             Some(Access { sees: Some(expected.as_ref()), writes: Some(value), ..nothing })
         }
         _ => None,

@@ -20,7 +20,7 @@ impl<'a> Interner<'a> {
         if self.table.len() <= self.entries.len() * 2 {
             self.grow();
         }
-        let at = self.place(space, bytes);
+        let at = self.position(space, bytes);
         if self.table[at] == u32::MAX {
             self.table[at] = self.entries.len() as u32;
             self.entries.push((space, bytes));
@@ -33,7 +33,7 @@ impl<'a> Interner<'a> {
         if self.table.is_empty() {
             return None;
         }
-        Some(self.table[self.place(space, bytes)]).filter(|number| *number != u32::MAX)
+        Some(self.table[self.position(space, bytes)]).filter(|number| *number != u32::MAX)
     }
 
     /// All byte strings, indexed by number.
@@ -41,7 +41,7 @@ impl<'a> Interner<'a> {
         &self.entries
     }
 
-    fn place(&self, space: u32, bytes: &[u8]) -> usize {
+    fn position(&self, space: u32, bytes: &[u8]) -> usize {
         let mask = self.table.len() - 1;
         let mut at = hash(space, bytes) as usize & mask;
         while self.table[at] != u32::MAX && self.entries[self.table[at] as usize] != (space, bytes) {
@@ -54,7 +54,7 @@ impl<'a> Interner<'a> {
         self.table = vec![u32::MAX; (self.table.len() * 2).max(32)];
         for number in 0..self.entries.len() {
             let (space, bytes) = self.entries[number];
-            let at = self.place(space, bytes);
+            let at = self.position(space, bytes);
             self.table[at] = number as u32;
         }
     }
@@ -177,8 +177,8 @@ impl<'a> Values<'a> {
     pub fn key(&self, value: u32) -> u32 {
         match value.checked_sub(2 * self.keys) {
             None => value / 2,
-            Some(place) if self.appends => self.nodes[place as usize].key,
-            Some(place) => self.observed.entries()[place as usize].0,
+            Some(position) if self.appends => self.nodes[position as usize].key,
+            Some(position) => self.observed.entries()[position as usize].0,
         }
     }
 

@@ -29,30 +29,30 @@ impl Visited {
     /// in effect.
     pub fn was_here(&mut self, event: usize, state: u32, hash: u64, sets: [&[u64]; 3]) -> bool {
         let [taken, silent, known] = sets;
-        let place = (event as u64) << 32 | u64::from(state);
-        let hash = mix(hash ^ mix(place));
+        let position = (event as u64) << 32 | u64::from(state);
+        let hash = mix(hash ^ mix(position));
         let mut at = self.table[hash as usize & (self.table.len() - 1)];
         for _ in 0..CHAIN_MAX {
             if at == NONE {
                 break;
             }
             let (before, other) = self.chain[at as usize];
-            if other == hash && self.is_as_good(at, place, taken, silent, known) {
+            if other == hash && self.is_as_good(at, position, taken, silent, known) {
                 return true;
             }
             at = before;
         }
-        self.add(hash, place, taken, silent);
+        self.add(hash, position, taken, silent);
         false
     }
 
     /// Whether the stored state has the same certain operations in effect, no other operation in effect that the new
     /// one lacks, and at least the same operations that may end silently.
-    fn is_as_good(&self, at: u32, place: u64, taken: &[u64], silent: &[u64], known: &[u64]) -> bool {
+    fn is_as_good(&self, at: u32, position: u64, taken: &[u64], silent: &[u64], known: &[u64]) -> bool {
         let size = 1 + 2 * self.width;
         let words = &self.words[at as usize * size..][..size];
         let (other_taken, other_silent) = words[1..].split_at(self.width);
-        words[0] == place
+        words[0] == position
             && (0..self.width).all(|word| {
                 (taken[word] ^ other_taken[word]) & known[word] == 0
                     && other_taken[word] & !taken[word] == 0
@@ -60,7 +60,7 @@ impl Visited {
             })
     }
 
-    fn add(&mut self, hash: u64, place: u64, taken: &[u64], silent: &[u64]) {
+    fn add(&mut self, hash: u64, position: u64, taken: &[u64], silent: &[u64]) {
         if self.table.len() <= self.chain.len() {
             self.table = vec![NONE; self.table.len() * 4];
             for at in 0..self.chain.len() {
@@ -71,7 +71,7 @@ impl Visited {
         let entry = hash as usize & (self.table.len() - 1);
         let before = std::mem::replace(&mut self.table[entry], self.chain.len() as u32);
         self.chain.push((before, hash));
-        self.words.push(place);
+        self.words.push(position);
         self.words.extend_from_slice(taken);
         self.words.extend_from_slice(silent);
     }

@@ -60,20 +60,20 @@ pub fn order(component: &Component<'_>) -> Option<Result<Vec<usize>, Vec<usize>>
     }
     // The initial value comes before everything that begins with the first event.
     let start = |cluster: &Cluster| if cluster.write == NONE { 0 } else { cluster.first_end + 1 };
-    let mut placed: Vec<((u64, u8, u64), &Cluster)> =
+    let mut sorted: Vec<((u64, u8, u64), &Cluster)> =
         forward.iter().map(|cluster| ((start(cluster), 0, 0), *cluster)).collect();
     for cluster in clusters.iter().filter(|cluster| cluster.first_end >= cluster.last_begin && !cluster.is_idle()) {
         let begin = cluster.last_begin;
         let before = forward.partition_point(|zone| start(zone) < begin + 1);
         match before.checked_sub(1).map(|at| forward[at]).filter(|zone| begin < zone.last_begin) {
             Some(zone) if cluster.first_end < zone.last_begin => return contradict(zone, cluster),
-            Some(zone) => placed.push(((start(zone), 1, begin), cluster)),
-            None if cluster.write == NONE => placed.push(((0, 0, 0), cluster)),
-            None => placed.push(((begin + 1, 0, 0), cluster)),
+            Some(zone) => sorted.push(((start(zone), 1, begin), cluster)),
+            None if cluster.write == NONE => sorted.push(((0, 0, 0), cluster)),
+            None => sorted.push(((begin + 1, 0, 0), cluster)),
         }
     }
-    placed.sort_by_key(|(place, _)| *place);
-    Some(Ok(line_up(component, &placed.into_iter().map(|(_, cluster)| *cluster).collect::<Vec<_>>())))
+    sorted.sort_by_key(|(position, _)| *position);
+    Some(Ok(line_up(component, &sorted.into_iter().map(|(_, cluster)| *cluster).collect::<Vec<_>>())))
 }
 
 impl Cluster {
@@ -141,19 +141,19 @@ fn clusters(component: &Component<'_>) -> Option<Result<Vec<Cluster>, u32>> {
 
 /// The writes and reads of the clusters in order.
 fn line_up(component: &Component<'_>, clusters: &[Cluster]) -> Vec<usize> {
-    let mut place = vec![NONE; component.values.count()];
+    let mut position = vec![NONE; component.values.count()];
     for (at, cluster) in (0..).zip(clusters) {
         let op = if cluster.write == NONE { cluster.last } else { cluster.write };
         if let Some(Part::Key(_, Act::Is(value) | Act::Put(value))) = parts(component, op)
             && !component.values.is_junk(*value)
         {
-            place[*value as usize] = at;
+            position[*value as usize] = at;
         }
     }
     let mut reads = vec![Vec::new(); clusters.len()];
     for op in &component.ops {
         if let Part::Key(_, Act::Is(value)) = component.parts[op.parts.0 as usize] {
-            reads[place[value as usize] as usize].push(op.id);
+            reads[position[value as usize] as usize].push(op.id);
         }
     }
     let mut order = Vec::with_capacity(component.ops.len());

@@ -63,7 +63,7 @@ kinds! {
     ReadMode { Leader Participant Stale };
     Verb { Get Exists Count List Put Delete Cas } never { Append };
     // The store answers nothing else while replies stay below their size limit.
-    Answer { Value Missing Exists Count List Written Deleted Swapped NotSwapped } never { Omitted Error Untold };
+    Answer { Value Missing Exists Count List Written Deleted Swapped NotSwapped } never { Omitted Error Unrecorded };
     StepDown {
         HigherView NoQuorum DiskStalled HigherPromise Renewed TimedOut Overtaken Stopping Transferred
     };

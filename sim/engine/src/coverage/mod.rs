@@ -87,7 +87,7 @@ marks! {
     DeposedLeaderWakes = "deposed_leader_wakes",
     /// The core heals while the leader is outside it.
     LeaderOutsideCore = "leader_outside_core",
-    /// A client is told that there is no leader.
+    /// A client learns that there is no leader.
     RefusedNoLeader = "refused_no_leader",
     /// A commanded transfer of leadership succeeds.
     TransferDone = "transfer_done",
@@ -97,9 +97,9 @@ marks! {
     TransferLost = "transfer_lost",
     /// A leader hands over to a member with an incomplete log.
     TransferToIncomplete = "transfer_to_incomplete",
-    /// A leader is told to hand over to a member that has lost its state.
+    /// A leader is asked to hand over to a member that has lost its state.
     TransferToStateless = "transfer_to_stateless",
-    /// A leader is told to hand over while it has open proposals that no phase 2 quorum can store.
+    /// A leader is asked to hand over while it has open proposals that no phase 2 quorum can store.
     TransferWithoutQuorum = "transfer_without_quorum",
     /// A successor leads while the old leader, whose lease would not be over yet, is paused or cannot hear it.
     TransferFromSilenced = "transfer_from_silenced",
@@ -114,8 +114,8 @@ marks! {
     Rebuilt = "rebuilt",
     /// A member that was removed stops.
     MemberLeft = "member_left",
-    /// None of the disks that founded a cluster of several members is left in it.
-    AllFoundersLeft = "all_founders_left",
+    /// None of the disks that bootstrapped a cluster of several members is left in it.
+    AllInitialMembersLeft = "all_initial_members_left",
     /// Several clients hold permits of a semaphore at once.
     PermitsShared = "permits_shared",
     /// The winner of an election replaces its value.

@@ -10,8 +10,8 @@ use crate::{
     outcome::{Outcome, against_expectation},
     scenario::{Action, End as Who, MessageKind, Scenario, Target, faults::Slow},
     world::{
-        item::Life,
         network::BlockId,
+        scheduled::IncarnationNumber,
         trace_event::{MessageId, Reply, TraceEvent},
     },
 };
@@ -35,10 +35,10 @@ pub struct Builder {
     in_flight: BTreeMap<MessageId, InFlight>,
     kinds: BTreeMap<MessageKind, usize>,
     views: Vec<View>,
-    members: Vec<Member>,
+    members: Vec<MemberState>,
     paused: BTreeMap<u8, u64>,
     /// Disk operations that have not ended.
-    writes: BTreeMap<(NodeId, Life, OpId), usize>,
+    writes: BTreeMap<(NodeId, IncarnationNumber, OpId), usize>,
     operations: BTreeMap<(u8, u32), usize>,
     cuts: BTreeMap<u64, OpenCut>,
     /// The plan line that caused each cut.
@@ -49,7 +49,7 @@ pub struct Builder {
 }
 
 struct InFlight {
-    place: usize,
+    position: usize,
     copies: u8,
     held: Vec<u64>,
 }
@@ -63,7 +63,7 @@ struct OpenCut {
 
 /// The current state of a member.
 #[derive(Default)]
-struct Member {
+struct MemberState {
     down: Option<(u64, String)>,
     follows: Option<(u64, View)>,
     stands: Option<(u64, View)>,
@@ -76,7 +76,7 @@ impl Builder {
         let (nodes, clients) = (scenario.cluster.nodes, scenario.cluster.clients);
         let lane = |name: String, client| Lane { name, client };
         let members = (0..nodes).map(|node| lane(NodeId(node).to_string(), false));
-        let unborn = || Member { down: Some((0, "not started yet".to_string())), ..Member::default() };
+        let unborn = || MemberState { down: Some((0, "not started yet".to_string())), ..MemberState::default() };
         Self {
             nodes,
             diagram: Diagram {
@@ -137,7 +137,7 @@ impl Builder {
             | TraceEvent::Crashed { .. }
             | TraceEvent::Fenced { .. }
             | TraceEvent::Stopped { .. } => {
-                self.life(at, event);
+                self.incarnation(at, event);
             }
             TraceEvent::Paused { end } => drop(self.paused.entry(self.lane(*end)).or_insert(at)),
             TraceEvent::Resumed { end } => self.resumed(at, self.lane(*end)),
@@ -156,7 +156,7 @@ impl Builder {
     pub fn finish(mut self, scenario: &Scenario, outcome: &Outcome) -> Diagram {
         let end = outcome.violation.as_ref().map_or(outcome.ended, |violation| violation.time.max(outcome.ended)).0;
         for message in std::mem::take(&mut self.in_flight).into_values() {
-            let ends = &mut self.diagram.messages[message.place].ends;
+            let ends = &mut self.diagram.messages[message.position].ends;
             let flying = End { at: end, how: How::Flying, held: message.held.first().copied(), why: None };
             ends.resize(ends.len() + usize::from(message.copies), flying);
         }
@@ -194,8 +194,8 @@ impl Builder {
 
     /// The number of a view, in order of first appearance. The views are sorted at the end.
     fn view(&mut self, view: View) -> usize {
-        if let Some(place) = self.views.iter().rposition(|known| *known == view) {
-            return place;
+        if let Some(position) = self.views.iter().rposition(|known| *known == view) {
+            return position;
         }
         self.views.push(view);
         self.views.len() - 1
@@ -203,10 +203,10 @@ impl Builder {
 
     fn name_views(&mut self) {
         let mut order: Vec<usize> = (0..self.views.len()).collect();
-        order.sort_by_key(|place| self.views[*place]);
+        order.sort_by_key(|position| self.views[*position]);
         let mut rank = vec![0; order.len()];
         order.iter().enumerate().for_each(|(new, old)| rank[*old] = new);
-        self.diagram.views = order.iter().map(|place| self.views[*place].to_string()).collect();
+        self.diagram.views = order.iter().map(|position| self.views[*position].to_string()).collect();
         let messages = self.diagram.messages.iter_mut().map(|message| &mut message.view);
         let spans = self.diagram.spans.iter_mut().map(|span| &mut span.view);
         let marks = self.diagram.marks.iter_mut().map(|mark| &mut mark.view);
@@ -216,7 +216,7 @@ impl Builder {
     fn message(&mut self, at: u64, event: &TraceEvent) {
         match event {
             TraceEvent::Sent { message_id, from, to, subject, text } => {
-                let (place, kinds) = (self.diagram.messages.len(), &mut self.diagram.kinds);
+                let (position, kinds) = (self.diagram.messages.len(), &mut self.diagram.kinds);
                 let kind = *self.kinds.entry(subject.kind).or_insert_with(|| {
                     kinds.push(Kind { name: subject.kind.to_string(), family: family(subject.kind) });
                     kinds.len() - 1
@@ -232,7 +232,7 @@ impl Builder {
                     ends: Vec::new(),
                 };
                 self.diagram.messages.push(message);
-                self.in_flight.insert(*message_id, InFlight { place, copies: 1, held: Vec::new() });
+                self.in_flight.insert(*message_id, InFlight { position, copies: 1, held: Vec::new() });
             }
             TraceEvent::Repeated { message_id, copies } => {
                 if let Some(message) = self.in_flight.get_mut(message_id) {
@@ -254,7 +254,7 @@ impl Builder {
     fn copy_ends(&mut self, id: MessageId, at: u64, how: How, why: Option<String>) {
         let Some(message) = self.in_flight.get_mut(&id) else { return };
         let held = if message.held.is_empty() { None } else { Some(message.held.remove(0)) };
-        self.diagram.messages[message.place].ends.push(End { at, how, held, why });
+        self.diagram.messages[message.position].ends.push(End { at, how, held, why });
         message.copies -= 1;
         if message.copies == 0 {
             self.in_flight.remove(&id);
@@ -263,24 +263,24 @@ impl Builder {
 
     fn disk(&mut self, at: u64, event: &TraceEvent) {
         let (key, how) = match event {
-            TraceEvent::Written { node, life, op, file, work, facts } => {
+            TraceEvent::Written { node, incarnation, op, file, work, facts } => {
                 let mut text = format!("{work} {file}");
                 facts.iter().for_each(|fact| text.push_str(&format!("; {fact}")));
                 let index = facts.iter().find_map(|fact| match fact {
                     Fact::Accepted { index, .. } | Fact::Committed { index, .. } => Some(index.0),
                     _ => None,
                 });
-                self.writes.insert((*node, *life, *op), self.diagram.writes.len());
+                self.writes.insert((*node, *incarnation, *op), self.diagram.writes.len());
                 let (lane, text) = (node.0, clipped(&text));
                 self.diagram.writes.push(Write { lane, from: at, to: at, how: Synced::Open, text, index });
                 return;
             }
-            TraceEvent::Synced { node, life, op } => ((*node, *life, *op), Synced::Durable),
-            TraceEvent::SyncFailed { node, life, op, .. } => ((*node, *life, *op), Synced::Failed),
+            TraceEvent::Synced { node, incarnation, op } => ((*node, *incarnation, *op), Synced::Durable),
+            TraceEvent::SyncFailed { node, incarnation, op, .. } => ((*node, *incarnation, *op), Synced::Failed),
             other => unreachable!("{other:?} is about no disk"),
         };
-        if let Some(place) = self.writes.remove(&key) {
-            let write = &mut self.diagram.writes[place];
+        if let Some(position) = self.writes.remove(&key) {
+            let write = &mut self.diagram.writes[position];
             (write.to, write.how) = (at, how);
         }
     }
@@ -300,8 +300,8 @@ impl Builder {
                 });
             }
             TraceEvent::Ended { client, number, outcome, why } => {
-                let Some(place) = self.operations.remove(&(*client, *number)) else { return };
-                let operation = &mut self.diagram.operations[place];
+                let Some(position) = self.operations.remove(&(*client, *number)) else { return };
+                let operation = &mut self.diagram.operations[position];
                 let reply = Reply(outcome).to_string();
                 operation.to = at;
                 operation.answer = clipped(&why.iter().fold(reply, |text, why| format!("{text}: {why}")));
@@ -315,28 +315,28 @@ impl Builder {
         }
     }
 
-    fn life(&mut self, at: u64, event: &TraceEvent) {
+    fn incarnation(&mut self, at: u64, event: &TraceEvent) {
         let (node, text) = match event {
-            TraceEvent::Started { node, life } => {
+            TraceEvent::Started { node, incarnation } => {
                 if let Some((from, text)) = self.members[usize::from(node.0)].down.take() {
                     self.span(node.0, State::Down, (from, at), text, None);
                 }
-                return self.plain(at, Some(node.0), "starts", 1, format!("start number {life}"));
+                return self.plain(at, Some(node.0), "starts", 1, format!("start number {incarnation}"));
             }
             TraceEvent::Crashed { node, power: true } => (*node, "power lost".to_string()),
             TraceEvent::Crashed { node, power: false } => (*node, "process crashed".to_string()),
             TraceEvent::Fenced { node, fault } => (*node, format!("stopped itself: {fault}")),
             TraceEvent::Stopped { node } => (*node, "stopped cleanly".to_string()),
-            other => unreachable!("{other:?} begins and ends no life"),
+            other => unreachable!("{other:?} begins and ends no incarnation"),
         };
         self.end_states(at, node);
         self.resumed(at, node.0);
-        for (key, place) in std::mem::take(&mut self.writes) {
+        for (key, position) in std::mem::take(&mut self.writes) {
             if key.0 == node {
-                let write = &mut self.diagram.writes[place];
-                (write.to, write.how) = (at, Synced::Doubt);
+                let write = &mut self.diagram.writes[position];
+                (write.to, write.how) = (at, Synced::UnsyncedWrite);
             } else {
-                self.writes.insert(key, place);
+                self.writes.insert(key, position);
             }
         }
         self.plain(at, Some(node.0), "down", 1, text.clone());

@@ -137,8 +137,8 @@ pub fn html(diagram: &Diagram) -> String {
     // A single pass from front to back, so that a placeholder inside an inserted part is not replaced.
     let mut page = String::with_capacity(data.len() + 64 * 1024);
     let mut rest = PAGE;
-    for (place, part) in parts {
-        let (before, after) = rest.split_once(place).expect("the template has a place for each part, in this order");
+    for (position, part) in parts {
+        let (before, after) = rest.split_once(position).expect("the template has a place for each part, in this order");
         page.push_str(before);
         page.push_str(&part);
         rest = after;

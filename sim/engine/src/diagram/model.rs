@@ -86,11 +86,11 @@ pub struct Message {
     pub index: Option<u64>,
     pub sent: u64,
     pub text: String,
-    /// The fate of each copy.
+    /// The outcome of each copy.
     pub ends: Vec<End>,
 }
 
-/// The fate of one copy of a message.
+/// The outcome of one copy of a message.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct End {
     /// The time; the end of the run if the copy was still under way.
@@ -183,8 +183,8 @@ pub struct Write {
 pub enum Synced {
     Durable,
     Failed,
-    /// The member went down before the operation was done, so its writes are in doubt.
-    Doubt,
+    /// The member went down before the operation was done, so its writes may be lost.
+    UnsyncedWrite,
     /// Still running when the run ended.
     Open,
 }

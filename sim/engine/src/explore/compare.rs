@@ -1,11 +1,11 @@
 //! Checks that merged members behave alike.
 //!
-//! The search merges members whose essence is equal. Here two such members get the same events. If their results have
-//! equal essence again, and they send the same messages, then no later event can tell them apart either.
+//! The search merges members whose canonical form is equal. Here two such members get the same events. If their results
+//! have equal canonical form again, and they send the same messages, then no later event can tell them apart either.
 
 use super::{
     known::{Code, Computed, Key, Known},
-    member::{Member, Surroundings},
+    member::{ExploredMember, Surroundings},
 };
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 const MESSAGES_MAX: usize = 24;
 
 /// Compares `member` with the one that it was merged into. The error says after which event they differ.
-pub fn compare(known: &Known, into: u32, member: &Member, around: &Surroundings) -> Result<(), String> {
+pub fn compare(known: &Known, into: u32, member: &ExploredMember, around: &Surroundings) -> Result<(), String> {
     let brief = known.briefs[into as usize];
     let own = [
         brief.next_view.map(Code::stand),
@@ -21,7 +21,7 @@ pub fn compare(known: &Known, into: u32, member: &Member, around: &Surroundings)
         brief.writes.then_some(Code::SYNC),
         (!member.is_calm()).then_some(Code::crash(true)),
     ];
-    let messages = (0..known.messages.len() as u32).filter(|message| known.receiver(*message) == member.place());
+    let messages = (0..known.messages.len() as u32).filter(|message| known.receiver(*message) == member.position());
     let messages: Vec<u32> = messages.collect();
     // Each pair receives a different part of them, so that together they cover all messages.
     let stride = messages.len().div_ceil(MESSAGES_MAX).max(1);
@@ -55,7 +55,7 @@ pub fn revived(known: &Known, spent: &[Key], around: &Surroundings) -> Option<u3
                 None => {
                     let (member, results) =
                         (&known.members[*next as usize], known.results(&known.members[*next as usize], code, around));
-                    results.iter().all(|result| result.essence == member.hash() && result.sent.is_empty())
+                    results.iter().all(|result| result.canonical_form == member.hash() && result.sent.is_empty())
                 }
             };
             if !is_silent {
@@ -74,16 +74,16 @@ fn is_alike(one: &Computed, other: &Computed) -> bool {
         hashes.dedup();
         hashes
     };
-    one.essence == other.essence && sent(one) == sent(other)
+    one.canonical_form == other.canonical_form && sent(one) == sent(other)
 }
 
 /// Where two results differ first.
 fn difference(one: &[Computed], other: &[Computed]) -> Option<String> {
     let (one, other) = one.iter().zip(other).find(|(one, other)| !is_alike(one, other))?;
-    if one.essence == other.essence {
+    if one.canonical_form == other.canonical_form {
         return Some(format!("one sends {:?}, the other {:?}", one.sent, other.sent));
     }
-    let (one, other) = (one.member.essence(), other.member.essence());
+    let (one, other) = (one.member.canonical_form(), other.member.canonical_form());
     let same = one.bytes().zip(other.bytes()).take_while(|(one, other)| one == other).count();
     let around = |text: &str| text.get(same.saturating_sub(60)..(same + 40).min(text.len())).map(str::to_string);
     Some(format!("\"{}\" and \"{}\"", around(&one)?, around(&other)?))

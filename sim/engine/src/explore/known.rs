@@ -5,7 +5,7 @@
 //! depend on threads.
 
 use super::{
-    member::{Event, Member, Surroundings},
+    member::{Event, ExploredMember, Surroundings},
     setup::Setup,
 };
 use crate::{
@@ -51,7 +51,7 @@ impl Hasher for Scatter {
 #[derive(Clone, Copy, Debug)]
 pub struct Brief {
     pub restarts: u8,
-    /// The place of the next view that it may open, in [`Setup::views`].
+    /// The position of the next view that it may open, in [`Setup::views`].
     pub next_view: Option<u8>,
     /// It became a candidate in a view that is not within the bounds.
     pub strays: bool,
@@ -96,7 +96,7 @@ pub struct Outcome {
     pub sent: Box<[u32]>,
     /// The step may break a property of the cluster: something new was accepted or committed, or the member has a
     /// finding.
-    pub tells: bool,
+    pub needs_check: bool,
 }
 
 /// An event as a number. See [`Known::event`].
@@ -123,7 +123,7 @@ impl Code {
         Code(Self::CRASH + u32::from(last))
     }
 
-    /// Opens the view at this place in [`Setup::views`].
+    /// Opens the view at this index in [`Setup::views`].
     pub fn stand(view: u8) -> Code {
         Code(Self::STAND + u32::from(view))
     }
@@ -143,7 +143,7 @@ pub fn key(member: u32, code: Code) -> Key {
 #[derive(Default)]
 pub struct Known {
     pub views: Vec<View>,
-    pub members: Vec<Member>,
+    pub members: Vec<ExploredMember>,
     pub briefs: Vec<Brief>,
     member_ids: Table<u32>,
     pub messages: Vec<Message>,
@@ -159,8 +159,8 @@ pub struct Known {
 
 /// The result of a step before it is entered into the tables.
 pub struct Computed {
-    pub member: Member,
-    pub essence: u64,
+    pub member: ExploredMember,
+    pub canonical_form: u64,
     pub sent: Vec<(u64, Message)>,
 }
 
@@ -200,44 +200,50 @@ impl Known {
     }
 
     /// What a member does after an event.
-    pub fn results(&self, member: &Member, code: Code, around: &Surroundings) -> Vec<Computed> {
+    pub fn results(&self, member: &ExploredMember, code: Code, around: &Surroundings) -> Vec<Computed> {
         let results = member.after_guarded(&self.event(code), around);
-        let computed = |(next, sent): (Member, Vec<(NodeId, PeerMessage)>)| {
+        let computed = |(next, sent): (ExploredMember, Vec<(NodeId, PeerMessage)>)| {
             let from = next.id();
             let sent = sent.into_iter().map(|(to, message)| Message { from, to, message }.normal());
             let sent = sent.filter(Message::is_explored);
             let sent = sent.map(|message| (xxh3_64(format!("{message:?}").as_bytes()), message));
-            Computed { essence: next.hash(), sent: sent.collect(), member: next }
+            Computed { canonical_form: next.hash(), sent: sent.collect(), member: next }
         };
         results.into_iter().map(computed).collect()
     }
 
     /// Enters the results of a step. Returns the members that were known already, each with the one known before.
-    pub fn enter(&mut self, key: Key, results: Vec<Computed>, setup: &Setup, merged: &mut dyn FnMut(u32, Member)) {
+    pub fn enter(
+        &mut self,
+        key: Key,
+        results: Vec<Computed>,
+        setup: &Setup,
+        merged: &mut dyn FnMut(u32, ExploredMember),
+    ) {
         let before = self.members[(key >> 32) as usize].record.clone();
         let first = self.outcomes.len() as u32;
-        for Computed { member, essence, sent } in results {
-            let tells = member.finding.is_some()
+        for Computed { member, canonical_form, sent } in results {
+            let needs_check = member.finding.is_some()
                 || member.record.accepted.len() > before.accepted.len()
                 || member.record.committed.len() > before.committed.len()
                 || member.record.executed.len() > before.executed.len();
             let mut sent: Vec<u32> = sent.into_iter().map(|(hash, message)| self.message(hash, message)).collect();
             sent.sort_unstable();
             sent.dedup();
-            let next = match self.member_ids.get(&essence) {
+            let next = match self.member_ids.get(&canonical_form) {
                 Some(known) => {
                     merged(*known, member);
                     *known
                 }
-                None => self.member(essence, member, setup),
+                None => self.member(canonical_form, member, setup),
             };
-            self.outcomes.push(Outcome { next, sent: sent.into(), tells });
+            self.outcomes.push(Outcome { next, sent: sent.into(), needs_check });
         }
         self.steps.insert(key, (first, self.outcomes.len() as u32 - first));
     }
 
     /// Enters a new member.
-    pub fn member(&mut self, essence: u64, member: Member, setup: &Setup) -> u32 {
+    pub fn member(&mut self, canonical_form: u64, member: ExploredMember, setup: &Setup) -> u32 {
         let id = self.members.len() as u32;
         let promised = member.promised();
         let is_next = |view: &View| view.node == member.id() && view.epoch() == promised.epoch() && *view > promised;
@@ -245,7 +251,7 @@ impl Known {
         let is_renewal = member.opened.epoch() > Epoch::ZERO && member.opened.round_within() == 1;
         self.briefs.push(Brief {
             restarts: (member.incarnation().0 - 1) as u8,
-            next_view: self.views.iter().position(is_next).map(|place| place as u8),
+            next_view: self.views.iter().position(is_next).map(|position| position as u8),
             strays: member.opened > View::ZERO && !is_renewal && !self.views.contains(&member.opened),
             writes: member.is_writing(),
             takes: member.open && !member.has_queue() && member.last().0 < u64::from(setup.indexes),
@@ -254,7 +260,7 @@ impl Known {
             promised,
         });
         self.members.push(member);
-        self.member_ids.insert(essence, id);
+        self.member_ids.insert(canonical_form, id);
         id
     }
 
@@ -316,7 +322,7 @@ impl Known {
         about.is_some_and(|about| about < view || about == view && of_view)
     }
 
-    /// The receiver of a message, as a place in lists of members.
+    /// The receiver of a message, as an index in lists of members.
     pub fn receiver(&self, message: u32) -> usize {
         usize::from(self.topics[message as usize].to)
     }

@@ -1,16 +1,16 @@
 //! One member of the explored cluster: the real node with its disk, and everything that its driver does.
 //!
-//! A [`Member`] is a value. An [`Event`] leads from it to its possible next values, together with the messages sent on
-//! the way. The driver is the simplest one: it feeds one input, ends the loop iteration, and starts the disk operations
-//! that the node asks for. Time stands still, except in the events that say otherwise.
+//! An [`ExploredMember`] is a value. An [`Event`] leads from it to its possible next values, together with the messages
+//! sent on the way. The driver is the simplest one: it feeds one input, ends the loop iteration, and starts the disk
+//! operations that the node asks for. Time stands still, except in the events that say otherwise.
 
-use super::{disk::Disk, essence::essence, program::Program};
+use super::{canonical::canonical_form, disk::Disk, program::Program};
 use crate::{
     guard::caught,
     oracle::Oracle,
     subject::AnyService,
     world::{
-        item::Life,
+        scheduled::IncarnationNumber,
         trace_event::{DiskWork, TraceEvent},
     },
 };
@@ -105,7 +105,7 @@ pub struct Replacement {
 
 /// A member between two inputs.
 #[derive(Clone, Debug)]
-pub struct Member {
+pub struct ExploredMember {
     id: NodeId,
     node: Node<AnyService>,
     now: Time,
@@ -127,7 +127,7 @@ pub struct Member {
     trace: Option<Vec<TraceEvent>>,
 }
 
-impl Member {
+impl ExploredMember {
     /// Opens a member on its disk, and connects it to all others. It says hello when its disk is ready.
     pub fn open(
         config: &NodeConfig,
@@ -165,8 +165,8 @@ impl Member {
         self.id
     }
 
-    /// Its place in lists of all members.
-    pub fn place(&self) -> usize {
+    /// Its index in lists of all members.
+    pub fn position(&self) -> usize {
         usize::from(self.id.0)
     }
 
@@ -210,12 +210,12 @@ impl Member {
                     sent.extend(to.iter().map(|to| (to, message.clone())));
                 }
                 Output::Disk { op, action } => {
-                    self.tell(|member| member.written(op, &action));
+                    self.record_event(|member| member.written(op, &action));
                     self.pending.push_back((op, action));
                 }
                 Output::Note(note) => {
                     self.note(&note);
-                    self.tell(|member| TraceEvent::Noted { node: member.id, note });
+                    self.record_event(|member| TraceEvent::Noted { node: member.id, note });
                 }
                 Output::Fence(fault) => self.find(Oracle::Health, format!("{} stops itself: {fault}", self.id)),
                 Output::Reply { .. } | Output::Close { .. } | Output::Stopped => {}
@@ -231,17 +231,21 @@ impl Member {
             }
             self.feed(Input::Wake, sent);
             // Writes of id slots complete at once: the search does not damage disks, so nothing depends on them.
-            while let Some(place) = self.pending.iter().position(|(_, action)| is_seal(action)) {
-                self.complete(place, sent);
+            while let Some(position) = self.pending.iter().position(|(_, action)| is_seal(action)) {
+                self.complete(position, sent);
             }
         }
         self.find(Oracle::Health, format!("{} never comes to rest", self.id));
     }
 
-    /// Completes the operation at `place`.
-    fn complete(&mut self, place: usize, sent: &mut Vec<Sent>) {
-        let (op, action) = self.pending.remove(place).expect("it is in progress");
-        self.tell(|member| TraceEvent::Synced { node: member.id, life: member.life(), op });
+    /// Completes the operation at `position`.
+    fn complete(&mut self, position: usize, sent: &mut Vec<Sent>) {
+        let (op, action) = self.pending.remove(position).expect("it is in progress");
+        self.record_event(|member| TraceEvent::Synced {
+            node: member.id,
+            incarnation: member.incarnation_number(),
+            op,
+        });
         if let DiskAction::Read { .. } = action {
             let result = self.disk.files().perform(&action);
             return self.feed(Input::Disk { op, result }, sent);
@@ -249,8 +253,8 @@ impl Member {
         for fact in self.disk.perform(action) {
             match fact {
                 Fact::Accepted { view, index, digest } => {
-                    let news = self.record.accepted.insert((index, view, digest));
-                    if news && self.record.bound.is_some_and(|bound| view < bound) {
+                    let is_new = self.record.accepted.insert((index, view, digest));
+                    if is_new && self.record.bound.is_some_and(|bound| view < bound) {
                         let text = format!("{} accepts index {index} in view {view} below its promise", self.id);
                         self.find(Oracle::Acceptance, text);
                     }
@@ -281,7 +285,7 @@ impl Member {
         self.trace.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
-    fn tell(&mut self, event: impl FnOnce(&Self) -> TraceEvent) {
+    fn record_event(&mut self, event: impl FnOnce(&Self) -> TraceEvent) {
         if let Some(mut trace) = self.trace.take() {
             trace.push(event(self));
             self.trace = Some(trace);
@@ -295,11 +299,18 @@ impl Member {
             DiskAction::Remove { .. } => (DiskWork::Remove, Vec::new()),
             DiskAction::Read { .. } => (DiskWork::Read, Vec::new()),
         };
-        TraceEvent::Written { node: self.id, life: self.life(), op, file: action.file(), work, facts }
+        TraceEvent::Written {
+            node: self.id,
+            incarnation: self.incarnation_number(),
+            op,
+            file: action.file(),
+            work,
+            facts,
+        }
     }
 
-    fn life(&self) -> Life {
-        self.incarnation().0 as Life
+    fn incarnation_number(&self) -> IncarnationNumber {
+        self.incarnation().0 as IncarnationNumber
     }
 
     fn find(&mut self, oracle: Oracle, text: String) {
@@ -342,7 +353,7 @@ impl Member {
     // ---- Events.
 
     /// The possible results of an event.
-    pub fn after(&self, event: &Event, around: &Surroundings) -> Vec<(Member, Vec<Sent>)> {
+    pub fn after(&self, event: &Event, around: &Surroundings) -> Vec<(ExploredMember, Vec<Sent>)> {
         if let Event::Crash { last } = event {
             return self.crashes(*last, around);
         }
@@ -354,11 +365,11 @@ impl Member {
         Vec::from([(next, sent)])
     }
 
-    /// Like [`Member::after`], but a panic of the core becomes a finding.
-    pub fn after_guarded(&self, event: &Event, around: &Surroundings) -> Vec<(Member, Vec<Sent>)> {
-        caught(|| self.after(event, around)).unwrap_or_else(|said| {
+    /// Like [`ExploredMember::after`], but a panic of the core becomes a finding.
+    pub fn after_guarded(&self, event: &Event, around: &Surroundings) -> Vec<(ExploredMember, Vec<Sent>)> {
+        caught(|| self.after(event, around)).unwrap_or_else(|message| {
             let mut broken = self.clone();
-            broken.find(Oracle::Health, format!("an assertion does not hold in {}: {said}", self.id));
+            broken.find(Oracle::Health, format!("an assertion does not hold in {}: {message}", self.id));
             Vec::from([(broken, Vec::new())])
         })
     }
@@ -439,18 +450,18 @@ impl Member {
     }
 
     /// The member after a crash: one for each set of operations that may have been completed by then.
-    fn crashes(&self, last: bool, around: &Surroundings) -> Vec<(Member, Vec<Sent>)> {
+    fn crashes(&self, last: bool, around: &Surroundings) -> Vec<(ExploredMember, Vec<Sent>)> {
         let mut found: BTreeMap<Vec<OpId>, (Disk, Record, Vec<Sent>)> = BTreeMap::new();
         let mut open = Vec::from([(Vec::new(), self.clone(), Vec::new())]);
-        while let Some((done, stage, sent)) = open.pop() {
-            for place in 0..stage.pending.len() {
-                let (mut done, mut stage, mut sent) = (done.clone(), stage.clone(), sent.clone());
-                done.push(stage.pending[place].0);
+        while let Some((done, state, sent)) = open.pop() {
+            for position in 0..state.pending.len() {
+                let (mut done, mut state, mut sent) = (done.clone(), state.clone(), sent.clone());
+                done.push(state.pending[position].0);
                 done.sort_unstable();
-                stage.complete(place, &mut sent);
-                open.push((done, stage, sent));
+                state.complete(position, &mut sent);
+                open.push((done, state, sent));
             }
-            found.entry(done).or_insert((stage.disk, stage.record, sent));
+            found.entry(done).or_insert((state.disk, state.record, sent));
         }
         found.into_values().map(|(disk, record, sent)| self.restarted(disk, record, sent, last, around)).collect()
     }
@@ -462,7 +473,7 @@ impl Member {
         mut sent: Vec<Sent>,
         last: bool,
         around: &Surroundings,
-    ) -> (Member, Vec<Sent>) {
+    ) -> (ExploredMember, Vec<Sent>) {
         let config = &around.configs[usize::from(self.id.0)];
         let mut member = match Self::open(config, &around.program, (disk, record), self.now, &mut sent) {
             Ok(member) => member,
@@ -480,7 +491,8 @@ impl Member {
         }
         member.calm = last;
         if self.trace.is_some() {
-            member.trace = Some(Vec::from([TraceEvent::Started { node: self.id, life: member.life() }]));
+            member.trace =
+                Some(Vec::from([TraceEvent::Started { node: self.id, incarnation: member.incarnation_number() }]));
         }
         (member, sent)
     }
@@ -492,15 +504,15 @@ impl Member {
 
     /// Equal for members with the same future.
     pub fn hash(&self) -> u64 {
-        xxh3_64(self.essence().as_bytes())
+        xxh3_64(self.canonical_form().as_bytes())
     }
 
-    /// The text behind [`Member::hash`].
-    pub fn essence(&self) -> String {
+    /// The text behind [`ExploredMember::hash`].
+    pub fn canonical_form(&self) -> String {
         if self.finding.is_some() {
             return format!("{:?}{:?}", self.id, self.finding);
         }
-        let mut text = essence(&self.text(), self.now, self.calm);
+        let mut text = canonical_form(&self.text(), self.now, self.calm);
         let Self { record, leads, open, calm, .. } = self;
         write!(text, "{record:?}{leads}{open}{calm}").expect("writing to a string cannot fail");
         if !self.calm {

@@ -3,9 +3,9 @@
 //!
 //! ```text
 //! setup     the cluster and the bounds              program: what members run, and what clients write
-//! member    one node with its disk as a value: an event leads to its next values    essence: which are the same
+//! member    one node with its disk as a value: an event leads to its next values    canonical form: which are the same
 //! known     each distinct member, message and step, computed once                   compare: are they really?
-//! search    breadth-first over all states of the cluster                            judge: does one break a property?
+//! search    breadth-first over all states of the cluster                            check: does one break a property?
 //! trail     the steps to such a state, as text      replay: run them, draw them
 //! complete  all of this, for one set-up
 //! ```
@@ -15,8 +15,8 @@
 mod compare;
 mod complete;
 mod disk;
-mod essence;
-mod judge;
+mod canonical;
+mod oracles;
 mod known;
 mod member;
 mod program;
@@ -28,9 +28,7 @@ mod tests;
 mod trail;
 
 pub use complete::{Explored, Limits, Verdict, explore};
-pub use member::Finding;
 pub use program::Program;
 pub use replay::Replayed;
-pub use search::Report;
 pub use setup::{Bounds, Setup};
 pub use trail::{Trail, is_trail, parsed};

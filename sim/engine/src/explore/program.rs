@@ -42,7 +42,7 @@ impl Program {
             let session = SessionId { index: Index(0), position: 0 };
             return Vec::from([write(session, index.0, Bytes::from_static(b"ping"))]);
         };
-        // A session is named after the place of its registration, so one batch can register and use it.
+        // A session is named after the position of its registration, so one batch can register and use it.
         let session = SessionId { index, position: 0 };
         Vec::from([ClientRequest::new(0, Body::Register), write(session, 1, payload.clone())])
     }

@@ -1,12 +1,12 @@
 //! Runs a [`Trail`]: the same members and oracles as in the search, one step after the other.
 
 use super::{
-    judge,
     known::Message,
-    member::{Event, Finding, Member, Surroundings},
+    member::{Event, ExploredMember, Finding, Surroundings},
+    oracles,
     program::Program,
     search::{Choice, Search},
-    setup::{Founded, Setup, place},
+    setup::{Bootstrapped, Setup, position},
     trail::{Step, Trail},
 };
 use crate::{
@@ -21,7 +21,7 @@ const STEP: u64 = 1_000_000;
 
 /// A cluster on its way along a trail.
 pub struct Replay {
-    members: Vec<Member>,
+    members: Vec<ExploredMember>,
     around: Surroundings,
     crashes: u8,
     /// All messages, in the order in which they were first sent, each with the number of deliveries.
@@ -41,17 +41,17 @@ pub struct Replayed {
 impl Replay {
     /// The cluster before the first step.
     pub fn begin(setup: &Setup) -> Result<Self, String> {
-        let Founded { mut members, around } = setup.found()?;
-        members.iter_mut().for_each(Member::trace);
+        let Bootstrapped { mut members, around } = setup.bootstrap()?;
+        members.iter_mut().for_each(ExploredMember::trace);
         let mut replay =
             Self { members, around, crashes: setup.crashes, sent: Vec::new(), steps: 0, trace: Vec::new() };
         for node in setup.cluster.members() {
-            replay.tell(TraceEvent::Started { node, life: 1 });
+            replay.record_event(TraceEvent::Started { node, incarnation: 1 });
         }
         Ok(replay)
     }
 
-    fn tell(&mut self, event: TraceEvent) {
+    fn record_event(&mut self, event: TraceEvent) {
         self.trace.push((Time(self.steps * STEP), event));
     }
 
@@ -59,7 +59,7 @@ impl Replay {
     pub fn name(&self, message: &Message) -> Option<(Subject, u32)> {
         let subject = Subject::of(&message.message);
         let mut alike = self.alike(message.from, message.to, subject);
-        let nth = alike.position(|place| self.sent[place].0 == *message)?;
+        let nth = alike.position(|position| self.sent[position].0 == *message)?;
         Some((subject, nth as u32 + 1))
     }
 
@@ -67,7 +67,7 @@ impl Replay {
         let fits = move |message: &Message| {
             (message.from, message.to) == (from, to) && Subject::of(&message.message) == subject
         };
-        (0..self.sent.len()).filter(move |place| fits(&self.sent[*place].0))
+        (0..self.sent.len()).filter(move |position| fits(&self.sent[*position].0))
     }
 
     /// Takes one step. Returns the property that it breaks, if any. Fails if the step is not possible.
@@ -79,11 +79,11 @@ impl Replay {
             Step::Sync(node) => self.event(*node, &Event::Sync, 0)?,
             Step::Crash { node, variant } => self.crash(*node, *variant)?,
             Step::Deliver { from, to, subject, nth, late } => {
-                let place = self.alike(*from, *to, *subject).nth(*nth as usize - 1);
-                let place = place.ok_or_else(|| format!("\"{step}\": no such message was sent"))?;
-                self.sent[place].1 += 1;
-                self.tell(TraceEvent::Delivered { message_id: MessageId(place as u32) });
-                let message = self.sent[place].0.message.clone();
+                let position = self.alike(*from, *to, *subject).nth(*nth as usize - 1);
+                let position = position.ok_or_else(|| format!("\"{step}\": no such message was sent"))?;
+                self.sent[position].1 += 1;
+                self.record_event(TraceEvent::Delivered { message_id: MessageId(position as u32) });
+                let message = self.sent[position].0.message.clone();
                 let event = match late {
                     false => Event::Receive { from: *from, message },
                     true => Event::ReceiveLate { from: *from, message },
@@ -91,16 +91,16 @@ impl Replay {
                 self.event(*to, &event, 0)?;
             }
         }
-        let members: Vec<&Member> = self.members.iter().collect();
-        Ok(judge::broken(&members, &self.around.quorums))
+        let members: Vec<&ExploredMember> = self.members.iter().collect();
+        Ok(oracles::broken(&members, &self.around.quorums))
     }
 
     fn crash(&mut self, node: NodeId, variant: usize) -> Result<(), String> {
-        let restarts = |member: &Member| member.incarnation().0 - 1;
+        let restarts = |member: &ExploredMember| member.incarnation().0 - 1;
         let last = self.members.iter().map(restarts).sum::<u64>() + 1 >= u64::from(self.crashes);
-        self.tell(TraceEvent::Crashed { node, power: true });
+        self.record_event(TraceEvent::Crashed { node, power: true });
         self.event(node, &Event::Crash { last }, variant)?;
-        let incarnation = self.members[place(node)].incarnation();
+        let incarnation = self.members[position(node)].incarnation();
         for other in (0..self.members.len()).map(|id| NodeId(id as u8)).filter(|other| *other != node) {
             self.event(other, &Event::Restarted { peer: node, incarnation, last }, 0)?;
         }
@@ -108,31 +108,37 @@ impl Replay {
     }
 
     fn event(&mut self, node: NodeId, event: &Event, variant: usize) -> Result<(), String> {
-        let member = self.members.get(place(node)).ok_or_else(|| format!("there is no {node}"))?;
+        let member = self.members.get(position(node)).ok_or_else(|| format!("there is no {node}"))?;
         let mut results = member.after_guarded(event, &self.around);
         if variant >= results.len() {
             return Err(format!("there are only {} variants of this step, from 0", results.len()));
         }
         let (mut member, sent) = results.swap_remove(variant);
         for event in member.take_trace() {
-            self.tell(event);
+            self.record_event(event);
         }
-        self.members[place(node)] = member;
+        self.members[position(node)] = member;
         for (to, message) in sent {
             let message = Message { from: node, to, message }.normal();
             if message.is_explored() && !self.sent.iter().any(|(known, _)| *known == message) {
                 let text = format!("{:?}", message.message);
                 let (subject, message_id) = (Subject::of(&message.message), MessageId(self.sent.len() as u32));
-                self.tell(TraceEvent::Sent { message_id, from: End::Node(node), to: End::Node(to), subject, text });
+                self.record_event(TraceEvent::Sent {
+                    message_id,
+                    from: End::Node(node),
+                    to: End::Node(to),
+                    subject,
+                    text,
+                });
                 self.sent.push((message, 0));
             }
         }
         Ok(())
     }
 
-    /// The trace so far, with the fate of every message.
+    /// The trace so far, with the outcome of every message.
     fn finish(self) -> Vec<(Time, TraceEvent)> {
-        let fate = |event: &TraceEvent| match event {
+        let effect = |event: &TraceEvent| match event {
             TraceEvent::Sent { message_id, .. } => match self.sent[message_id.0 as usize].1 {
                 0 => Some(TraceEvent::Lost { message_id: *message_id, why: Loss::Dropped }),
                 1 => None,
@@ -140,10 +146,10 @@ impl Replay {
             },
             _ => None,
         };
-        let told = self.trace.iter().flat_map(|(time, event)| {
-            [Some((*time, event.clone())), fate(event).map(|fate| (*time, fate))].into_iter().flatten()
+        let lines = self.trace.iter().flat_map(|(time, event)| {
+            [Some((*time, event.clone())), effect(event).map(|effect| (*time, effect))].into_iter().flatten()
         });
-        told.collect()
+        lines.collect()
     }
 }
 
@@ -187,7 +193,7 @@ impl Trail {
             if let Some(found) = found {
                 let (oracle, text) = found.clone();
                 let time = Time(replay.steps * STEP);
-                replay.tell(TraceEvent::Violated(Violation { oracle, time, text }));
+                replay.record_event(TraceEvent::Violated(Violation { oracle, time, text }));
                 finding = Some((number + 1, found));
                 break;
             }

@@ -6,10 +6,10 @@
 
 use super::{
     compare::{compare, revived},
-    judge,
     known::{Brief, Code, Key, Known, Table, key, pool_hash},
-    member::{Finding, Member, Surroundings},
-    setup::{Founded, MEMBERS_MAX, Setup},
+    member::{ExploredMember, Finding, Surroundings},
+    oracles,
+    setup::{Bootstrapped, MEMBERS_MAX, Setup},
 };
 use crate::{choice::mix, scenario::MessageKind};
 use std::{
@@ -41,11 +41,11 @@ struct State {
 pub struct Choice {
     pub member: usize,
     pub code: Code,
-    /// The place among the results of a step that has several.
+    /// The position among the results of a step that has several.
     pub variant: usize,
 }
 
-/// The way to a state: the number of the state before it, and the place of the step among those possible there.
+/// The way to a state: the number of the state before it, and the index of the step among those possible there.
 #[derive(Clone, Copy, Debug)]
 struct Way {
     from: u32,
@@ -63,12 +63,12 @@ struct Candidate {
 
 /// The cluster after a step.
 struct Next<'a> {
-    /// The place of the step among those possible in a state.
+    /// The position of the step among those possible in a state.
     step: u32,
     choice: Choice,
     members: [u32; MEMBERS_MAX],
     messages: &'a [u32],
-    tells: bool,
+    needs_check: bool,
 }
 
 /// The results of one thread.
@@ -137,17 +137,17 @@ pub struct Search {
     pub kept: BTreeSet<MessageKind>,
     spent: Table<()>,
     /// Members that were merged into a known one, with the number of that one.
-    twins: Vec<(u32, Member)>,
+    twins: Vec<(u32, ExploredMember)>,
 }
 
 impl Search {
     pub fn new(setup: &Setup, jobs: usize) -> Result<Self, String> {
-        let Founded { members, around } = setup.found()?;
+        let Bootstrapped { members, around } = setup.bootstrap()?;
         let mut known = Known::default();
         known.views.clone_from(&setup.views);
         let mut root = State::default();
-        for (place, member) in members.into_iter().enumerate() {
-            root.members[place] = known.member(member.hash(), member, setup);
+        for (position, member) in members.into_iter().enumerate() {
+            root.members[position] = known.member(member.hash(), member, setup);
         }
         known.pools.push(Default::default());
         let (seen, ways) = (Table::default(), Vec::new());
@@ -207,7 +207,7 @@ impl Search {
     /// Checks what the search relies on: that merged members behave alike, and that messages without effect stay so.
     /// The error tells how two merged members differ.
     pub fn check(&self) -> Result<Check, String> {
-        let compare = |twins: &[(u32, Member)]| {
+        let compare = |twins: &[(u32, ExploredMember)]| {
             twins.iter().try_for_each(|(into, member)| compare(&self.known, *into, member, &self.around))
         };
         in_parallel(self.jobs, &self.twins, 1, compare).into_iter().collect::<Result<(), _>>()?;
@@ -221,13 +221,13 @@ impl Search {
 
     /// Enters everything that follows from the states of `block`, the first of which has the number `first`.
     fn expand(&mut self, block: &[State], first: u32, next: &mut Vec<State>) -> Option<(Way, Finding)> {
-        let mut places: Vec<u32> = (0..block.len() as u32).collect();
-        while !places.is_empty() {
+        let mut positions: Vec<u32> = (0..block.len() as u32).collect();
+        while !positions.is_empty() {
             let search = &*self;
-            let parts = in_parallel(self.jobs, &places, 256, |places| {
+            let parts = in_parallel(self.jobs, &positions, 256, |positions| {
                 let mut part = Part::default();
-                for place in places {
-                    search.follow(&block[*place as usize], first + place, *place, &mut part);
+                for position in positions {
+                    search.follow(&block[*position as usize], first + position, *position, &mut part);
                 }
                 part
             });
@@ -235,10 +235,10 @@ impl Search {
                 return Some(found);
             }
             let mut missing = Vec::new();
-            places.clear();
+            positions.clear();
             for mut part in parts {
                 missing.append(&mut part.missing);
-                places.append(&mut part.deferred);
+                positions.append(&mut part.deferred);
                 self.spent.extend(part.spent);
                 for Candidate { key, members, pool, messages, way } in part.candidates {
                     if self.seen.insert(key, ()).is_none() {
@@ -275,7 +275,7 @@ impl Search {
     }
 
     /// Collects the states that follow from one state, unless some steps are not known yet.
-    fn follow(&self, state: &State, number: u32, place: u32, part: &mut Part) {
+    fn follow(&self, state: &State, number: u32, position: u32, part: &mut Part) {
         let Part { candidates, messages, missing, spent, deferred, found } = part;
         let (before, mut finding) = ((candidates.len(), messages.len()), None);
         let complete = self.steps(state, missing, spent, &mut |next| {
@@ -285,8 +285,8 @@ impl Search {
                 return;
             }
             let way = Way { from: number, step: next.step };
-            if next.tells && finding.is_none() {
-                finding = self.judged(&next.members).map(|finding| (way, finding));
+            if next.needs_check && finding.is_none() {
+                finding = self.violation_in(&next.members).map(|finding| (way, finding));
             }
             let first = messages.len();
             messages.extend_from_slice(next.messages);
@@ -297,7 +297,7 @@ impl Search {
         } else {
             candidates.truncate(before.0);
             messages.truncate(before.1);
-            deferred.push(place);
+            deferred.push(position);
         }
     }
 
@@ -315,21 +315,21 @@ impl Search {
             if missing.len() > known_before {
                 return;
             }
-            let outcomes = |place: usize| {
-                let (member, code) = choices[place];
+            let outcomes = |position: usize| {
+                let (member, code) = choices[position];
                 (member, known.step(state.members[member], code).expect("just seen"))
             };
             // Only the first member can have several results.
             for variant in 0..outcomes(0).1.len() {
                 step += 1;
-                let (mut members, mut tells) = (state.members, false);
+                let (mut members, mut needs_check) = (state.members, false);
                 messages.clear();
                 messages.extend_from_slice(&pool.messages);
-                for place in 0..choices.len() {
-                    let (member, outcomes) = outcomes(place);
-                    let outcome = &outcomes[if place == 0 { variant } else { 0 }];
+                for position in 0..choices.len() {
+                    let (member, outcomes) = outcomes(position);
+                    let outcome = &outcomes[if position == 0 { variant } else { 0 }];
                     members[member] = outcome.next;
-                    tells |= outcome.tells;
+                    needs_check |= outcome.needs_check;
                     messages.extend(outcome.sent.iter().filter(|message| !pool.contains(**message)));
                 }
                 if members == state.members && messages.len() == pool.messages.len() {
@@ -337,16 +337,16 @@ impl Search {
                 }
                 messages[pool.messages.len()..].sort_unstable();
                 messages.dedup();
-                let mut place = 0;
+                let mut position = 0;
                 messages.retain(|message| {
-                    place += 1;
+                    position += 1;
                     let receiver = known.receiver(*message);
-                    let is_settled = place <= pool.messages.len() && members[receiver] == state.members[receiver];
+                    let is_settled = position <= pool.messages.len() && members[receiver] == state.members[receiver];
                     is_settled || !self.is_spent(members[receiver], *message, missing, spent)
                 });
                 messages.sort_unstable();
                 let choice = Choice { member: choices[0].0, code: choices[0].1, variant };
-                see(Next { step, choice, members, messages: &messages, tells });
+                see(Next { step, choice, members, messages: &messages, needs_check });
             }
         };
         for (member, brief) in self.briefs(&state.members).enumerate() {
@@ -395,10 +395,10 @@ impl Search {
         members[..usize::from(self.setup.cluster.nodes)].iter().map(|id| &self.known.briefs[*id as usize])
     }
 
-    fn judged(&self, members: &[u32; MEMBERS_MAX]) -> Option<Finding> {
+    fn violation_in(&self, members: &[u32; MEMBERS_MAX]) -> Option<Finding> {
         let members = members[..usize::from(self.setup.cluster.nodes)].iter();
-        let members: Vec<&Member> = members.map(|id| &self.known.members[*id as usize]).collect();
-        judge::broken(&members, &self.around.quorums)
+        let members: Vec<&ExploredMember> = members.map(|id| &self.known.members[*id as usize]).collect();
+        oracles::broken(&members, &self.around.quorums)
     }
 
     fn key(&self, members: &[u32; MEMBERS_MAX], pool: u64) -> u64 {
@@ -440,15 +440,15 @@ fn in_parallel<T: Sync, R: Send>(jobs: usize, items: &[T], least: usize, act: im
         for _ in 0..jobs {
             scope.spawn(|| {
                 loop {
-                    let place = next.fetch_add(1, Ordering::Relaxed);
-                    let Some(chunk) = chunks.get(place) else { break };
+                    let position = next.fetch_add(1, Ordering::Relaxed);
+                    let Some(chunk) = chunks.get(position) else { break };
                     let result = act(chunk);
-                    results.lock().expect("no thread panics here").push((place, result));
+                    results.lock().expect("no thread panics here").push((position, result));
                 }
             });
         }
     });
     let mut results = results.into_inner().expect("no thread panics here");
-    results.sort_by_key(|(place, _)| *place);
+    results.sort_by_key(|(position, _)| *position);
     results.into_iter().map(|(_, result)| result).collect()
 }

@@ -2,7 +2,7 @@
 
 use super::{
     disk::Disk,
-    member::{Member, Record, Replacement, START, Sent, Surroundings},
+    member::{ExploredMember, Record, Replacement, START, Sent, Surroundings},
     program::Program,
 };
 use crate::scenario::{Cluster, fields::Record as _};
@@ -48,8 +48,8 @@ pub struct Setup {
 }
 
 /// The cluster at the beginning of a search: founded, all links up, no leader yet.
-pub struct Founded {
-    pub members: Vec<Member>,
+pub struct Bootstrapped {
+    pub members: Vec<ExploredMember>,
     pub around: Surroundings,
 }
 
@@ -57,7 +57,7 @@ impl fmt::Display for Setup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { cluster, views, indexes, crashes, .. } = self;
         let settings = cluster.settings().join(" ");
-        let (nodes, quorum) = (cluster.founders().len(), &cluster.quorum);
+        let (nodes, quorum) = (cluster.initial_members().len(), &cluster.quorum);
         let views: Vec<String> = views.iter().map(View::to_string).collect();
         let views = views.join(" ");
         write!(f, "{nodes} members ({quorum}), views {views}, indexes {indexes}, crashes {crashes}")?;
@@ -92,16 +92,16 @@ impl Setup {
     }
 
     /// Founds the cluster. Fails if the settings are invalid.
-    pub fn found(&self) -> Result<Founded, String> {
+    pub fn bootstrap(&self) -> Result<Bootstrapped, String> {
         self.check()?;
         let configuration = self.cluster.configuration()?;
         // Snapshots are taken by the number of batches alone. Their bytes say little in a log of a few entries.
         let options = Options { snapshot_growth: 0, ..self.cluster.options.clone() };
         let config = |node| NodeConfig { node, configuration: configuration.clone(), options: options.clone() };
         let configs: Vec<NodeConfig> = self.cluster.members().into_iter().map(config).collect();
-        let (founders, spares) = configs.split_at(configuration.members().len());
+        let (initial_members, spares) = configs.split_at(configuration.members().len());
         let mut start = Start::default();
-        for config in founders {
+        for config in initial_members {
             start.open(config, &self.program, journal::format(config.node, disk_of(config.node), &configuration))?;
         }
         start.settle();
@@ -115,11 +115,11 @@ impl Setup {
         }
         let Start { mut members, hellos, .. } = start;
         if self.crashes == 0 {
-            members.iter_mut().for_each(Member::calm);
+            members.iter_mut().for_each(ExploredMember::calm);
         }
         let hellos: Option<Vec<Hello>> = hellos.into_iter().collect();
         let (hellos, program) = (hellos.ok_or("the cluster was not founded")?, self.program.clone());
-        Ok(Founded { members, around: Surroundings { configs, hellos, program, quorums, replacement } })
+        Ok(Bootstrapped { members, around: Surroundings { configs, hellos, program, quorums, replacement } })
     }
 
     fn check(&self) -> Result<(), String> {
@@ -141,7 +141,7 @@ impl Setup {
 /// Every order of `views` elections before and after the change, in which n0 has one before it. Names matter here,
 /// because n0 proposes the change and the last founder leaves.
 fn orders_with_change(cluster: &Cluster, views: u8) -> Vec<Vec<View>> {
-    let (before, leaving) = (cluster.founders(), cluster.founders().pop());
+    let (before, leaving) = (cluster.initial_members(), cluster.initial_members().pop());
     let after: Vec<NodeId> = cluster.members().into_iter().filter(|node| Some(*node) != leaving).collect();
     // The first round of the new epoch belongs to the leader that ends the old one.
     let renewal = View::first_of(Epoch(1)).round + 1;
@@ -185,7 +185,7 @@ fn disk_of(node: NodeId) -> DiskNonce {
 /// Members that greet each other. Every message arrives.
 #[derive(Default)]
 struct Start {
-    members: Vec<Member>,
+    members: Vec<ExploredMember>,
     /// The last `Hello` of each member that knows the complete founding.
     hellos: Vec<Option<Hello>>,
     flying: Vec<(NodeId, Sent)>,
@@ -198,14 +198,14 @@ impl Start {
         for action in format {
             disk.perform(action);
         }
-        let member = Member::open(config, program, (disk, Record::default()), START, &mut sent);
+        let member = ExploredMember::open(config, program, (disk, Record::default()), START, &mut sent);
         self.members.push(member.map_err(|(_, problem)| problem)?);
         self.hellos.push(None);
         self.flying.extend(sent.into_iter().map(|sent| (config.node, sent)));
         Ok(())
     }
 
-    /// Opens the next member as a learner of the founded cluster.
+    /// Opens the next member as a learner of the bootstrapped cluster.
     fn join(&mut self, config: &NodeConfig, program: &Program) -> Result<(), String> {
         let Some(Hello { founded: Some((cluster, disks)), genesis, .. }) = self.hellos[0].clone() else {
             return Err("the cluster was not founded".into());
@@ -213,8 +213,8 @@ impl Start {
         let founding = Founding { cluster, disks, genesis };
         let format = journal::format_to_join(config.node, disk_of(config.node).0, &config.configuration, founding);
         self.open(config, program, format.expect("it is the same cluster"))?;
-        for founder in config.configuration.members() {
-            self.feed(*founder, Input::Link { peer: config.node, up: true });
+        for initial_member in config.configuration.members() {
+            self.feed(*initial_member, Input::Link { peer: config.node, up: true });
         }
         self.settle();
         Ok(())
@@ -225,14 +225,14 @@ impl Start {
             if let PeerMessage::Hello(hello) = &message
                 && hello.complete
             {
-                self.hellos[place(from)] = Some((**hello).clone());
+                self.hellos[position(from)] = Some((**hello).clone());
             }
             self.feed(to, Input::Peer { from, message });
         }
     }
 
     fn feed(&mut self, node: NodeId, input: Input) {
-        let (member, mut sent) = (&mut self.members[place(node)], Vec::new());
+        let (member, mut sent) = (&mut self.members[position(node)], Vec::new());
         member.feed(input, &mut sent);
         member.turn(&mut sent);
         member.sync(&mut sent);
@@ -240,7 +240,7 @@ impl Start {
     }
 }
 
-/// The place of a member in lists of all members.
-pub fn place(node: NodeId) -> usize {
+/// The position of a member in lists of all members.
+pub fn position(node: NodeId) -> usize {
     usize::from(node.0)
 }

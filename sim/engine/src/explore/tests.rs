@@ -1,8 +1,13 @@
 //! Tests of the search: small searches from end to end, the oracles, and the text of steps.
 
 use super::{
-    Explored, Finding, Limits, Program, Report, Setup, Trail, Verdict, essence::DROPPED, explore, judge::broken,
-    member::Event, search::Search, setup::Founded,
+    Explored, Limits, Program, Setup, Trail, Verdict,
+    canonical::DROPPED,
+    explore,
+    member::{Event, Finding},
+    oracles::broken,
+    search::{Report, Search},
+    setup::Bootstrapped,
 };
 use crate::{oracle::Oracle, scenario::Cluster};
 use iosdb_core::ids::{Digest, Index, NodeId, View};
@@ -40,9 +45,9 @@ fn a_search_of_a_change_reaches_the_votes_of_the_new_members() {
 
 #[test]
 fn oracles_fire_on_what_was_ever_accepted() {
-    let Founded { mut members, around } = setup(2, 0).found().unwrap();
+    let Bootstrapped { mut members, around } = setup(2, 0).bootstrap().unwrap();
     let view = |round| View { round, node: NodeId(0) };
-    let mut judged = |accepted: &[(usize, u64, u64)], committed: &[u64]| -> Option<Finding> {
+    let mut violation_in = |accepted: &[(usize, u64, u64)], committed: &[u64]| -> Option<Finding> {
         for member in &mut members {
             member.record = Default::default();
         }
@@ -52,9 +57,9 @@ fn oracles_fire_on_what_was_ever_accepted() {
         members[0].record.committed = committed.iter().map(|digest| (Index(1), Digest(*digest))).collect();
         broken(&members.iter().collect::<Vec<_>>(), &around.quorums)
     };
-    assert_eq!(judged(&[(0, 1, 7), (1, 1, 7), (2, 2, 8)], &[7]), None);
-    assert_eq!(judged(&[(0, 1, 7), (1, 1, 7), (1, 2, 8), (2, 2, 8)], &[]).unwrap().0, Oracle::Agreement);
-    assert_eq!(judged(&[(0, 1, 7), (1, 2, 7)], &[7]).unwrap().0, Oracle::Commit);
+    assert_eq!(violation_in(&[(0, 1, 7), (1, 1, 7), (2, 2, 8)], &[7]), None);
+    assert_eq!(violation_in(&[(0, 1, 7), (1, 1, 7), (1, 2, 8), (2, 2, 8)], &[]).unwrap().0, Oracle::Agreement);
+    assert_eq!(violation_in(&[(0, 1, 7), (1, 2, 7)], &[7]).unwrap().0, Oracle::Commit);
 }
 
 #[test]
@@ -76,7 +81,7 @@ fn steps_read_back_and_run() {
 
 #[test]
 fn everything_dropped_from_a_node_is_there() {
-    let Founded { members, around } = setup(1, 0).found().unwrap();
+    let Bootstrapped { members, around } = setup(1, 0).bootstrap().unwrap();
     let leader = &members[0].after(&Event::Stand { view: View { round: 1, node: NodeId(0) } }, &around)[0].0;
     let text = leader.text();
     for (name, _) in DROPPED {

@@ -1,4 +1,4 @@
-//! A list of steps that leads from a founded cluster to one state, as a value and as text:
+//! A list of steps that leads from a bootstrapped cluster to one state, as a value and as text:
 //!
 //! ```text
 //! ios-exploration 1
@@ -14,7 +14,7 @@
 //! ```
 //! `deliver` names a message like a scenario's `set drop` does; with `late`, the receiver's process was paused before.
 
-use crate::scenario::{End, MessageFate, Override, Scenario, event::Subject, parse};
+use crate::scenario::{Delivery, End, Override, Scenario, event::Subject, parse};
 use iosdb_core::ids::{Index, NodeId, View};
 use std::{fmt, str::FromStr};
 
@@ -85,7 +85,7 @@ impl fmt::Display for Step {
                     view: subject.view,
                     index: subject.index.map(|index| index.0),
                     nth: Some(*nth).filter(|nth| *nth > 1),
-                    fate: MessageFate::Drop,
+                    effect: Delivery::Drop,
                 };
                 let late = if *late { " late" } else { "" };
                 write!(f, "{}{late}", which.to_string().replacen("set drop", "deliver", 1))

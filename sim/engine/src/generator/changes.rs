@@ -1,10 +1,10 @@
 //! Changes of the configuration: at any time, often close to each other or to an election. Some members crash just when
 //! they enter the next epoch, and some are the last to hear that theirs is over.
 
-use super::{draw::Draw, extend_timeouts, rare::is_patient};
+use super::{draw::Draw, extend_timeouts, rare::has_long_timeouts};
 use crate::{
     scenario::{
-        Action, Condition, End, EventKind, Flap, Lasting, Line, MessageFate, MessageKind, Override, Percent, Scenario,
+        Action, Condition, Delivery, End, EventKind, Flap, Lasting, Line, MessageKind, Override, Percent, Scenario,
         Target, Trigger, Who, check,
         faults::{Change, Crash, CrashAll, Members, Partition, Power, Reconfigure, Replace, Retry, Settings, Sides},
     },
@@ -21,8 +21,8 @@ use iosdb_core::{
 };
 
 pub(super) fn changes(draw: &mut Draw, scenario: &mut Scenario, calm: bool) {
-    let is_staged = !calm && draw.one_in(4) && outlived(draw, scenario);
-    let may_stop_members = !is_patient(scenario);
+    let is_scripted = !calm && draw.one_in(4) && outlived(draw, scenario);
+    let may_stop_members = !has_long_timeouts(scenario);
     if !calm && draw.one_in(3) && may_stop_members {
         interrupted(draw, scenario);
     }
@@ -35,7 +35,7 @@ pub(super) fn changes(draw: &mut Draw, scenario: &mut Scenario, calm: bool) {
         scenario.plan.push(Line { condition, action });
         time = (time + draw.log_time(Span::millis(1).0, timeout * 4)).min(run * 9 / 10);
     }
-    if !is_staged {
+    if !is_scripted {
         retried(draw, scenario);
     }
     if !calm && draw.coin() && may_stop_members {
@@ -71,7 +71,7 @@ fn resized(draw: &mut Draw, scenario: &mut Scenario) {
         scenario.cluster.spares = 0;
     }
     let all: NodeSet = scenario.cluster.members().into_iter().collect();
-    let spares = all.difference(scenario.cluster.founders().into_iter().collect());
+    let spares = all.difference(scenario.cluster.initial_members().into_iter().collect());
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
     let mut time = draw.time(run / 20, run / 3);
     for _ in 0..draw.range(1, 3) {
@@ -116,9 +116,9 @@ fn mistaken(draw: &mut Draw, scenario: &mut Scenario, node: NodeId, lost: u64) {
     let timeout = cluster.options.election_timeout;
     cluster.options.participant = Participant::Forward;
     workload.reads = Percent(50);
-    let fate = MessageFate::Duplicate(Span(lost + draw.log_time(timeout.0, timeout.0 * 8)));
+    let effect = Delivery::Duplicate(Span(lost + draw.log_time(timeout.0, timeout.0 * 8)));
     let (to, kind) = (Some(End::Node(node)), Some(MessageKind::ReadIndex));
-    overrides.push(Override::Message { from: None, to, kind, view: None, index: None, nth: None, fate });
+    overrides.push(Override::Message { from: None, to, kind, view: None, index: None, nth: None, effect });
     let others = cluster.members().into_iter().filter(|other| *other != node).map(End::Node);
     let sides = Sides { groups: vec![vec![End::Node(node)], others.collect()], oneway: true };
     for nth in 1..=3 {
@@ -162,7 +162,7 @@ fn outlived(draw: &mut Draw, scenario: &mut Scenario) -> bool {
     let deaf = *draw.pick(&members);
     // The change comes when the clients are at work, and before the leader misses answers to delayed heartbeats.
     let after = Span(draw.time(timeout / 4, timeout * 3 / 4));
-    let fate = MessageFate::Delay(Span(draw.log_time(timeout / 4, timeout / 2)));
+    let effect = Delivery::Delay(Span(draw.log_time(timeout / 4, timeout / 2)));
     let by_snapshot = draw.coin();
     if by_snapshot {
         (cluster.options.snapshot_interval, cluster.options.snapshot_block) = (draw.range(1, 4), 4096);
@@ -171,19 +171,20 @@ fn outlived(draw: &mut Draw, scenario: &mut Scenario) -> bool {
         let condition = when(Who::Node(leader), EventKind::OpensWindow, 1, after);
         plan.push(Line { condition, action: Change { node: Target::It, settings: settings.clone() }.into() });
         let next = Some(View { round: View::first_of(Epoch(1)).round + 1, node: leader });
-        let news = [
+        let late_kinds = [
             (MessageKind::Heartbeat, None),
             (MessageKind::HighWater, None),
             (MessageKind::Prepare, next),
             (MessageKind::Accept, next),
         ];
         let (from, to) = (Some(End::Node(leader)), Some(End::Node(deaf)));
-        let late = |(kind, view)| Override::Message { from, to, kind: Some(kind), view, index: None, nth: None, fate };
-        overrides.extend(news.map(late));
+        let late =
+            |(kind, view)| Override::Message { from, to, kind: Some(kind), view, index: None, nth: None, effect };
+        overrides.extend(late_kinds.map(late));
         if by_snapshot {
             let (kind, view) = (Some(MessageKind::Heartbeat), Some(View { round: 1, node: leader }));
-            let fate = MessageFate::Delay(Span(timeout * 2));
-            overrides.insert(0, Override::Message { from, to, kind, view, index: None, nth: None, fate });
+            let effect = Delivery::Delay(Span(timeout * 2));
+            overrides.insert(0, Override::Message { from, to, kind, view, index: None, nth: None, effect });
         }
     }
     true

@@ -9,7 +9,7 @@
 use super::draw::Draw;
 use crate::{
     scenario::{
-        Action, Condition, EventKind, Line, MessageFate, MessageKind, Override, Scenario, Target, Trigger, Who,
+        Action, Condition, Delivery, EventKind, Line, MessageKind, Override, Scenario, Target, Trigger, Who,
         faults::Isolate,
     },
     world::{Moment, World},
@@ -52,7 +52,7 @@ fn interrupt(draw: &mut Draw, scenario: &mut Scenario, moment: &Moment) {
     let timeout = scenario.cluster.options.election_timeout.0;
     let (view, index) = (moment.event.view, moment.event.index);
     let mut late = |kind: MessageKind, view: Option<View>| {
-        let fate = MessageFate::Delay(Span(draw.log_time(timeout / 2, timeout * AFTERWARDS)));
+        let effect = Delivery::Delay(Span(draw.log_time(timeout / 2, timeout * AFTERWARDS)));
         scenario.overrides.push(Override::Message {
             from: None,
             to: None,
@@ -60,7 +60,7 @@ fn interrupt(draw: &mut Draw, scenario: &mut Scenario, moment: &Moment) {
             view,
             index: index.map(|index| index.0),
             nth: None,
-            fate,
+            effect,
         });
     };
     late(MessageKind::Accept, view);

@@ -43,7 +43,7 @@ pub(crate) enum Aside {
     /// Whether the log is bounded by its size in bytes, and how tightly.
     Bytes = 16,
     /// The number of clients that move money.
-    Tellers,
+    Bank,
     /// Whether the cluster begins with the state of a backup.
     Restored,
     /// Whether members run programs of different levels.

@@ -9,8 +9,8 @@ use super::{
 };
 use crate::{
     scenario::{
-        Action, Cluster, Condition, End, EventKind, Line, Liveness, MessageFate, MessageKind, Override, Percent,
-        Scenario, Target, Trigger, Who,
+        Action, Cluster, Condition, Delivery, End, EventKind, Line, Liveness, MessageKind, Override, Percent, Scenario,
+        Target, Trigger, Who,
         faults::{
             CopyDisk, Crash, CrashAll, Damage, Isolate, Lie, Partition, Pause, Power, Ppm, RestoreDisk, Rot, RotPart,
             Sides, Skew, WipeDisk,
@@ -366,7 +366,7 @@ pub(super) fn late_answers(draw: &mut Draw, scenario: &mut Scenario) {
         view: None,
         index: None,
         nth: None,
-        fate: MessageFate::Duplicate(late),
+        effect: Delivery::Duplicate(late),
     });
     if scenario.cluster.nodes > 1 {
         interrupted_leaders(draw, scenario);

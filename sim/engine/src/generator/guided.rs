@@ -95,7 +95,7 @@ fn changed(draw: &mut Draw, kept: &[Kept]) -> Scenario {
 fn keep(kept: &mut Vec<Kept>, new: Kept) {
     kept.push(new);
     if kept.len() > KEPT_MAX {
-        let least = (0..kept.len()).min_by_key(|place| kept[*place].fresh.len());
+        let least = (0..kept.len()).min_by_key(|position| kept[*position].fresh.len());
         kept.remove(least.expect("more than a few"));
     }
 }

@@ -3,8 +3,7 @@
 
 use super::draw::Draw;
 use crate::scenario::{
-    Action, Condition, End, EventKind, Line, MessageFate, MessageKind, Override, Percent, Scenario, Target, Trigger,
-    Who,
+    Action, Condition, Delivery, End, EventKind, Line, MessageKind, Override, Percent, Scenario, Target, Trigger, Who,
     faults::{Blocked, Crash, Damage, FillDisk, Partition, Pause, Power, Rot, RotPart, Sides, Transfer},
 };
 use iosdb_core::{
@@ -50,7 +49,7 @@ fn damaged_successor(draw: &mut Draw, scenario: &mut Scenario) {
             view: None,
             index: None,
             nth: None,
-            fate: MessageFate::Delay(Span(draw.log_time(timeout / 16, timeout))),
+            effect: Delivery::Delay(Span(draw.log_time(timeout / 16, timeout))),
         });
     }
     for _ in 0..draw.range(1, 4) {
@@ -68,7 +67,7 @@ fn damaged_successor(draw: &mut Draw, scenario: &mut Scenario) {
 }
 
 /// The disks of some members take no writes, so that proposals stay open. These members still answer heartbeats, and
-/// the leader is told to hand over.
+/// the leader is asked to hand over.
 fn blocked_quorum(draw: &mut Draw, scenario: &mut Scenario) {
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
     let nodes = scenario.cluster.members();
@@ -88,7 +87,7 @@ fn blocked_quorum(draw: &mut Draw, scenario: &mut Scenario) {
     }
 }
 
-/// Leaders are told to hand over. Within milliseconds after one has done so, it is paused, or cut off from the other
+/// Leaders are asked to hand over. Within milliseconds after one has done so, it is paused, or cut off from the other
 /// members together with a client that reads there.
 fn silenced_leaders(draw: &mut Draw, scenario: &mut Scenario) {
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);

@@ -14,10 +14,10 @@ const LOCK_BYTES: u64 = 16;
 pub(super) fn at_limits(draw: &mut Draw, scenario: &mut Scenario) {
     let Scenario { cluster, workload, .. } = scenario;
     for _ in 0..if draw.coin() { draw.range(1, 3) } else { 0 } {
-        let place = draw.range(0, (CLUSTER.len() + WORKLOAD.len()) as u64 - 1) as usize;
-        let (key, ends) = CLUSTER.iter().chain(WORKLOAD).nth(place).expect("within both tables");
+        let position = draw.range(0, (CLUSTER.len() + WORKLOAD.len()) as u64 - 1) as usize;
+        let (key, ends) = CLUSTER.iter().chain(WORKLOAD).nth(position).expect("within both tables");
         let end = draw.pick(ends);
-        let set = if place < CLUSTER.len() { cluster.set(key, end) } else { workload.set(key, end) };
+        let set = if position < CLUSTER.len() { cluster.set(key, end) } else { workload.set(key, end) };
         set.expect("a known key").expect("a valid value");
     }
     keep_going(cluster, workload);
@@ -48,7 +48,7 @@ fn keep_going(cluster: &mut Cluster, workload: &Workload) {
 /// locks and transfers. So this comes when the length of the history and of the run is final.
 pub(super) fn keep_snapshots_short(Scenario { cluster, workload, run, .. }: &mut Scenario) {
     let value = u64::from(workload.value);
-    let of_locks = if workload.lockers > 0 || workload.tellers > 0 { run.0 / 1_000_000 * LOCK_BYTES } else { 0 };
+    let of_locks = if workload.lockers > 0 || workload.bank_clients > 0 { run.0 / 1_000_000 * LOCK_BYTES } else { 0 };
     let history = value * u64::from(workload.ops) + of_locks;
     let snapshot = value * u64::from(workload.keys) + history.min(cluster.history_bytes);
     cluster.options.snapshot_block = cluster.options.snapshot_block.max((snapshot / 64) as u32);
@@ -66,7 +66,7 @@ mod tests {
     const ELSEWHERE: &[&str] = &[
         "nodes",
         "spares",
-        "told",
+        "known_members",
         "session_ttl",
         "client_retry",
         "client_deadline",
@@ -78,7 +78,7 @@ mod tests {
         "seal_idle",
         "ops",
         "think",
-        "tellers",
+        "bank_clients",
         "observers",
         "lease",
     ];

@@ -71,8 +71,8 @@ fn any_links(draw: &mut Draw, ends: &[End]) -> Vec<(End, End)> {
 
 /// All ordered pairs of different endpoints, with their positions.
 fn pairs(ends: &[End]) -> impl Iterator<Item = ((usize, End), (usize, End))> {
-    let placed = || ends.iter().copied().enumerate();
-    placed().flat_map(move |from| placed().filter(move |to| to.0 != from.0).map(move |to| (from, to)))
+    let numbered = || ends.iter().copied().enumerate();
+    numbered().flat_map(move |from| numbered().filter(move |to| to.0 != from.0).map(move |to| (from, to)))
 }
 
 /// A few links, including those of clients, or all links to or from one member.

@@ -83,7 +83,7 @@ pub fn generate(profile: Profile, seed: u64) -> Scenario {
         Profile::Swarm => {
             let mut scenario = ordinary(&mut draw, seed);
             let mut aside = Draw::aside(seed, Aside::Guidance);
-            if aside.one_in(GUIDED) && !rare::is_patient(&scenario) {
+            if aside.one_in(GUIDED) && !rare::has_long_timeouts(&scenario) {
                 guided(&mut aside, &mut scenario);
             }
             scenario
@@ -128,7 +128,7 @@ fn tight(draw: &mut Draw, aside: &mut Draw, seed: u64) -> Scenario {
         return overloaded(draw, seed);
     }
     let mut scenario = swarm(draw, seed);
-    if !rare::is_patient(&scenario) {
+    if !rare::has_long_timeouts(&scenario) {
         squeezed(aside, &mut scenario);
     }
     scenario
@@ -187,7 +187,7 @@ fn swarm(draw: &mut Draw, seed: u64) -> Scenario {
     if leased {
         lease(draw, &mut scenario);
     }
-    scenario.workload.tellers = tellers(&mut Draw::aside(seed, Aside::Tellers));
+    scenario.workload.bank_clients = bank_clients(&mut Draw::aside(seed, Aside::Bank));
     limit_locks(&mut scenario, leased || kinds.clock_jumps);
     if scenario.workload.lockers > 0 {
         claims(&mut Draw::aside(seed, Aside::Claims), calm, &mut scenario.workload);
@@ -275,7 +275,7 @@ fn claims(draw: &mut Draw, calm: bool, workload: &mut Workload) {
     workload.claim_faults = !calm && !draw.one_in(3);
 }
 
-fn tellers(draw: &mut Draw) -> u8 {
+fn bank_clients(draw: &mut Draw) -> u8 {
     if draw.one_in(4) { draw.range(1, 4) as u8 } else { 0 }
 }
 
@@ -314,7 +314,7 @@ fn aimed(outsider: &mut Draw, seed: u64, scenario: &mut Scenario) {
     }
     // Takes away the faults that would reach the core, so it comes after all others.
     let mut draw = Draw::aside(seed, Aside::Spared);
-    if draw.one_in(12) && !rare::is_patient(scenario) {
+    if draw.one_in(12) && !rare::has_long_timeouts(scenario) {
         spared_core(&mut draw, scenario);
     }
 }
@@ -380,7 +380,7 @@ pub(super) mod tests {
         let (mut world, mut met) = (crate::world::World::default(), MarkCounts::default());
         for seed in 0..150 {
             let mut scenario = generate(Profile::Swarm, seed);
-            if scenario.cluster.nodes == 1 || rare::is_patient(&scenario) {
+            if scenario.cluster.nodes == 1 || rare::has_long_timeouts(&scenario) {
                 continue;
             }
             add_faults(&mut Draw::aside(seed, Aside::Guidance), &mut scenario);
@@ -404,7 +404,7 @@ pub(super) mod tests {
                 let cuts =
                     |line: &Line| matches!(line.action, Action::Crash(_) | Action::CrashAll(_) | Action::Isolate(_));
                 let is_cut = profile == Profile::Swarm && scenario.plan.iter().any(cuts);
-                assert!(!is_cut || !rare::is_patient(&scenario), "seed {seed}:\n{scenario}");
+                assert!(!is_cut || !rare::has_long_timeouts(&scenario), "seed {seed}:\n{scenario}");
                 let text = scenario.to_string();
                 assert_eq!(text.parse(), Ok(scenario.clone()), "seed {seed}:\n{text}");
                 assert_eq!(generate(profile, seed), scenario);

@@ -52,7 +52,7 @@ fn at(time: Span, action: Action) -> Line {
     Line { condition: Condition::At(Time(time.0)), action }
 }
 
-/// A cluster whose limits are its resources. In three of four seeds the oracles of overload judge it. The others add
+/// A cluster whose limits are its resources. In three of four seeds the oracles of overload check it. The others add
 /// the usual faults.
 pub(super) fn overloaded(draw: &mut Draw, seed: u64) -> Scenario {
     let cluster = roomy_cluster(draw, seed);

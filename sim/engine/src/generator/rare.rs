@@ -7,7 +7,7 @@
 
 use super::{draw::Draw, faults::interrupted_leaders};
 use crate::scenario::{
-    Action, ClientId, Condition, End, EventKind, Line, Links, Liveness, MessageFate, MessageKind, Override, Percent,
+    Action, ClientId, Condition, Delivery, End, EventKind, Line, Links, Liveness, MessageKind, Override, Percent,
     Scenario, Target, Trigger, Who,
     faults::{self, Crash, Damage, Power, Rot, RotPart, Sides},
 };
@@ -17,12 +17,12 @@ use iosdb_core::{
     time::{Span, Time},
 };
 
-/// The time for which patient clients wait for an answer. It is longer than any run.
-const PATIENCE: Span = Span::secs(60);
+/// A timeout of clients. It is longer than any run.
+const LONG_TIMEOUT: Span = Span::secs(60);
 
 /// Whether the clients never repeat a request. Then no fault may follow that loses a request or a connection.
-pub(super) fn is_patient(scenario: &Scenario) -> bool {
-    scenario.cluster.client_retry == PATIENCE
+pub(super) fn has_long_timeouts(scenario: &Scenario) -> bool {
+    scenario.cluster.client_retry == LONG_TIMEOUT
 }
 
 /// Adds one of these faults, if it makes sense in this cluster.
@@ -33,9 +33,9 @@ pub(super) fn rare(draw: &mut Draw, scenario: &mut Scenario) {
     match draw.range(0, 6) {
         0 | 1 => unidentified_losses(draw, scenario),
         2 => stale_answers(draw, scenario),
-        3 => late_leader_news(draw, scenario),
+        3 => late_leader_messages(draw, scenario),
         4 => abandoned_candidacies(draw, scenario),
-        5 => patient_clients(draw, scenario),
+        5 => long_timeouts(draw, scenario),
         _ => returning_candidate(draw, scenario),
     }
 }
@@ -100,8 +100,8 @@ fn stale_answers(draw: &mut Draw, scenario: &mut Scenario) {
         _ => {}
     }
     let late = draw.log_time(timeout / 16, timeout / 2);
-    every(scenario, kind, None, MessageFate::Duplicate(Span(late)));
-    every(scenario, question, None, MessageFate::Delay(Span(late - late / 4)));
+    every(scenario, kind, None, Delivery::Duplicate(Span(late)));
+    every(scenario, question, None, Delivery::Delay(Span(late - late / 4)));
     for _ in 0..draw.range(1, 3) {
         let node = NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
         let mut nth = 0;
@@ -125,13 +125,13 @@ fn read_at_participants(draw: &mut Draw, scenario: &mut Scenario) {
 /// One member hears of leaders long after all others, and of everything else in time. It continues to forward to a
 /// leader that is gone, and learns from its peers the decisions of another one. If the member is in the core, it is so
 /// late that it blocks every leader, so nothing has to finish.
-fn late_leader_news(draw: &mut Draw, scenario: &mut Scenario) {
+fn late_leader_messages(draw: &mut Draw, scenario: &mut Scenario) {
     use MessageKind::{Accept, Chosen, Heartbeat, Prepare};
     let timeout = scenario.cluster.options.election_timeout.0;
     let node = NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
     let late = Span(draw.log_time(timeout, timeout * 4));
     for kind in [Prepare, Heartbeat, Accept, Chosen] {
-        every(scenario, kind, Some(node), MessageFate::Delay(late));
+        every(scenario, kind, Some(node), Delivery::Delay(late));
     }
     if scenario.core().contains(&node) {
         scenario.liveness = Liveness::Off;
@@ -157,14 +157,14 @@ fn abandoned_candidacies(draw: &mut Draw, scenario: &mut Scenario) {
 /// The member with the highest id is cut off when it stands for the first view, and comes back much later. Its promise
 /// is above the leader's view. So the leader moves to a higher one, after many heartbeat rounds and while reads wait.
 fn returning_candidate(draw: &mut Draw, scenario: &mut Scenario) {
-    patient_clients(draw, scenario);
+    long_timeouts(draw, scenario);
     let timeout = scenario.cluster.options.election_timeout;
     let mut others = scenario.cluster.members();
     let node = others.pop().expect("a cluster has members");
     let groups = vec![vec![End::Node(node)], others.into_iter().map(End::Node).collect()];
     let cut = faults::Partition { sides: Sides { groups, oneway: false }, lasting: Some(timeout.times(8)).into() };
     scenario.plan.push(Line { condition: when(Who::Node(node), EventKind::Stands, None, 1, 0), action: cut.into() });
-    every(scenario, MessageKind::HeartbeatAck, None, MessageFate::Delay(Span(timeout.0 / 10)));
+    every(scenario, MessageKind::HeartbeatAck, None, Delivery::Delay(Span(timeout.0 / 10)));
     scenario.run = scenario.run.max(timeout.times(20));
     let Scenario { cluster, workload, .. } = scenario;
     (workload.reads, workload.participant, workload.stale) = (Percent(90), Percent(0), Percent(0));
@@ -175,7 +175,7 @@ fn returning_candidate(draw: &mut Draw, scenario: &mut Scenario) {
 /// Clients whose connections lose nothing and that never abandon an attempt: every accepted request must be answered in
 /// the end. Therefore no fault may prevent connections to a member, and clients start after the cluster has been
 /// founded. Each client stops taking answers once, just when the leader starts to confirm a read.
-fn patient_clients(draw: &mut Draw, scenario: &mut Scenario) {
+fn long_timeouts(draw: &mut Draw, scenario: &mut Scenario) {
     use Action::{Partition, Pause, PauseClient, Skew, SlowDown, Transfer};
     let Scenario { cluster, client_network, plan, liveness, overrides, .. } = scenario;
     if cluster.lease.is_some() {
@@ -199,12 +199,12 @@ fn patient_clients(draw: &mut Draw, scenario: &mut Scenario) {
         plan.push(Line { condition, action: faults::PauseClient { client, lasting }.into() });
     }
     *liveness = Liveness::Core { nodes: Vec::new(), within: Span::secs(30) };
-    (cluster.client_retry, cluster.client_deadline) = (PATIENCE, PATIENCE.times(2));
+    (cluster.client_retry, cluster.client_deadline) = (LONG_TIMEOUT, LONG_TIMEOUT.times(2));
     cluster.session_ttl = Span::secs(240);
 }
 
-/// Sets the fate of every message of this kind.
-fn every(scenario: &mut Scenario, kind: MessageKind, to: Option<NodeId>, fate: MessageFate) {
+/// Sets the outcome of every message of this kind.
+fn every(scenario: &mut Scenario, kind: MessageKind, to: Option<NodeId>, effect: Delivery) {
     let kind = Some(kind);
     scenario.overrides.push(Override::Message {
         from: None,
@@ -213,7 +213,7 @@ fn every(scenario: &mut Scenario, kind: MessageKind, to: Option<NodeId>, fate: M
         view: None,
         index: None,
         nth: None,
-        fate,
+        effect,
     });
 }
 
@@ -256,7 +256,7 @@ mod tests {
 
     #[test]
     fn a_member_hears_of_leaders_late_and_is_asked_all_the_same() {
-        let (scenarios, sum) = run_seeds(late_leader_news);
+        let (scenarios, sum) = run_seeds(late_leader_messages);
         assert!(scenarios.iter().all(|scenario| scenario.cluster.options.participant_read));
         assert!(sum.get(Counter::QuorumReads) > 100 && sum.get(Counter::ForwardsPlaced) > 100);
     }
@@ -270,7 +270,7 @@ mod tests {
 
     #[test]
     fn a_candidate_comes_back_to_a_leader_that_is_busy_with_reads() {
-        let ((_, with), (_, without)) = (run_seeds(returning_candidate), run_seeds(patient_clients));
+        let ((_, with), (_, without)) = (run_seeds(returning_candidate), run_seeds(long_timeouts));
         for (counter, more) in [(Counter::ReadsNoted, 1000), (Counter::StepDowns, 10)] {
             let (with, without) = (with.get(counter), without.get(counter));
             assert!(with > without + more, "{counter:?}: {with} against {without}");
@@ -278,9 +278,9 @@ mod tests {
     }
 
     #[test]
-    fn patient_clients_are_answered_by_whomever_they_asked_first() {
-        let (scenarios, sum) = run_seeds(patient_clients);
-        assert!(scenarios.iter().filter(|scenario| is_patient(scenario)).count() > 10);
+    fn clients_with_long_timeouts_are_answered_by_their_first_member() {
+        let (scenarios, sum) = run_seeds(long_timeouts);
+        assert!(scenarios.iter().filter(|scenario| has_long_timeouts(scenario)).count() > 10);
         assert!(sum.get(Counter::Forwards) > 0 && sum.get(Counter::QuorumReads) > 0);
     }
 }

@@ -1,4 +1,4 @@
-//! Faults that spare a healthy core, so that its service can be judged while they last.
+//! Faults that spare a healthy core, so that its service can be checked while they last.
 //!
 //! In most scenarios, faults reach every member every few election timeouts. Then nobody can say whether an outage is
 //! their fault or the protocol's. Here they leave a core alone after a quarter of the run. What they have left behind
@@ -69,8 +69,8 @@ fn outsiders(draw: &mut Draw, scenario: &Scenario) -> NodeSet {
     let quorums = configuration.quorums();
     let first = draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8;
     let mut core = quorums.members();
-    for place in 0..scenario.cluster.nodes {
-        let rest = core.without(NodeId((first + place) % scenario.cluster.nodes));
+    for position in 0..scenario.cluster.nodes {
+        let rest = core.without(NodeId((first + position) % scenario.cluster.nodes));
         if quorums.has_phase1_quorum(rest) && quorums.has_phase2_quorum(rest) {
             core = rest;
         }

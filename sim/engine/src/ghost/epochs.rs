@@ -27,7 +27,8 @@ pub struct Stretch {
     /// Known once the next change is chosen.
     pub last: Option<Index>,
     pub draft: ConfigurationDraft,
-    /// The disk that votes for each member, in their order. Empty while these are the disks that founded the cluster.
+    /// The disk that votes for each member, in their order. Empty while these are the disks that bootstrapped the
+    /// cluster.
     pub disks: Vec<DiskNonce>,
     pub quorums: Quorums,
 }

@@ -163,9 +163,9 @@ impl Log {
             ));
         }
         self.see_proposal(view, index, digest)?;
-        let place = self.place(index);
+        let position = self.position(index);
         let quorums = &self.epochs.of(view.epoch())?.quorums;
-        let slot = &mut self.slots[place];
+        let slot = &mut self.slots[position];
         if slot.first_proposed.iter().all(|(batch, _)| *batch != digest) {
             slot.first_proposed.push((digest, now));
         }
@@ -261,8 +261,8 @@ impl Log {
     }
 
     fn choose(&mut self, view: View, index: Index, digest: Digest) -> Result<(), Finding> {
-        let place = self.place(index);
-        let slot = &mut self.slots[place];
+        let position = self.position(index);
+        let slot = &mut self.slots[position];
         let lowest = match slot.chosen {
             Some((_, other)) if other != digest => {
                 return Err((Oracle::Agreement, format!("{index}: {digest} is chosen in {view}, {other} before")));
@@ -307,7 +307,7 @@ impl Log {
     }
 
     fn slot(&self, index: Index) -> Option<&Slot> {
-        self.slots.get(self.place(index))
+        self.slots.get(self.position(index))
     }
 
     /// The slot of an index. An index beyond any possible window is a violation and must not cause an allocation.
@@ -316,15 +316,15 @@ impl Log {
             let prefix = self.prefix;
             return Err((Oracle::Window, format!("{index} is named while the chosen prefix ends at {prefix}")));
         }
-        let place = self.place(index);
-        if self.slots.len() <= place {
-            self.slots.resize_with(place + 1, Slot::default);
+        let position = self.position(index);
+        if self.slots.len() <= position {
+            self.slots.resize_with(position + 1, Slot::default);
         }
-        Ok(&mut self.slots[place])
+        Ok(&mut self.slots[position])
     }
 
     /// The vector position of an index. The base and everything below it map to a position that does not exist.
-    fn place(&self, index: Index) -> usize {
+    fn position(&self, index: Index) -> usize {
         usize::try_from(index.0.wrapping_sub(self.base.0 + 1)).unwrap_or(usize::MAX)
     }
 }

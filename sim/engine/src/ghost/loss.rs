@@ -39,7 +39,7 @@ impl Ghost {
 
     /// A member cannot read its snapshot, which ends at `index`, either at its start or when a peer requests it.
     pub(super) fn loses_snapshot(&mut self, node: NodeId, index: Index) -> Result<(), Finding> {
-        if self.member(node).life.applied < index {
+        if self.member(node).volatile.applied < index {
             self.losses.stateless.insert(node, index);
         }
         Ok(())
@@ -70,7 +70,7 @@ impl Ghost {
 
     /// `node` answers a read in any mode.
     pub(super) fn has_state(&mut self, node: NodeId) -> Result<(), Finding> {
-        let applied = self.member(node).life.applied;
+        let applied = self.member(node).volatile.applied;
         match self.losses.stateless.get(&node) {
             Some(lost) if applied < *lost => Err((
                 Oracle::Read,

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 /// One member, as seen through its disk and its messages.
 #[derive(Clone, Debug)]
-pub struct Member {
+pub struct MemberFacts {
     node: NodeId,
     /// The highest durable promise.
     pub promised: View,
@@ -35,7 +35,7 @@ pub struct Member {
     /// afterwards.
     pub vouched: View,
     /// For each reader and epoch: the event at which the latest answer to its `HighWaterAsk` was sent.
-    pub told: BTreeMap<(NodeId, Epoch), u64>,
+    pub reach_reported: BTreeMap<(NodeId, Epoch), u64>,
     /// For each leader: the view of the latest heartbeat acknowledgement, and the event at which it was sent.
     pub followed: BTreeMap<NodeId, (View, u64)>,
     /// The highest number of a question to a peer, in any incarnation of this disk.
@@ -47,12 +47,12 @@ pub struct Member {
     /// For each index above the base: the batch durably recorded as committed, and the event since which it is.
     committed: Vec<Option<(Digest, u64)>>,
     /// The current incarnation.
-    pub life: Life,
+    pub volatile: Volatile,
 }
 
 /// State that lasts from one start to the next.
 #[derive(Clone, Debug, Default)]
-pub struct Life {
+pub struct Volatile {
     /// The number of starts; zero before the first.
     pub number: u64,
     /// The promise held in memory.
@@ -93,7 +93,7 @@ pub struct AskedRead {
     pub accepted: Index,
 }
 
-impl Life {
+impl Volatile {
     /// The event at which the promise of `view`, or a later one that covers it, was made.
     pub fn promised_at(&self, view: View) -> u64 {
         let later = self.bound.iter().find(|(bound, _)| *bound >= view).or(self.bound.last());
@@ -140,7 +140,7 @@ pub struct Statement {
     pub certain: bool,
 }
 
-impl Member {
+impl MemberFacts {
     /// A member with an empty disk.
     pub fn new(node: NodeId) -> Self {
         Self {
@@ -155,13 +155,13 @@ impl Member {
             nonce: None,
             joined: false,
             vouched: View::ZERO,
-            told: BTreeMap::new(),
+            reach_reported: BTreeMap::new(),
             followed: BTreeMap::new(),
             question: 0,
             inherited_question: None,
             base: Index::ZERO,
             committed: Vec::new(),
-            life: Life::default(),
+            volatile: Volatile::default(),
         }
     }
 
@@ -172,10 +172,10 @@ impl Member {
 
     /// The member with an empty disk that joins in place of its disk. What the old one has said remains said.
     pub fn successor(&self) -> Self {
-        let Self { node, pledged, base, ref told, ref followed, .. } = *self;
-        let (told, followed) = (told.clone(), followed.clone());
+        let Self { node, pledged, base, ref reach_reported, ref followed, .. } = *self;
+        let (reach_reported, followed) = (reach_reported.clone(), followed.clone());
         let inherited_question = self.inherited_question.max(Some(self.question));
-        Self { pledged, base, joined: true, told, followed, inherited_question, ..Self::new(node) }
+        Self { pledged, base, joined: true, reach_reported, followed, inherited_question, ..Self::new(node) }
     }
 
     /// It sends a question whose answer names only this number and an incarnation. Each disk counts its incarnations
@@ -206,19 +206,19 @@ impl Member {
     }
 
     /// Sets the durable state back to `before`. Statements made since then remain.
-    pub fn forget(&mut self, before: Member) {
-        let Member { promised, snapshot, recorded, accepted, vouched, committed, .. } = before;
+    pub fn forget(&mut self, before: MemberFacts) {
+        let MemberFacts { promised, snapshot, recorded, accepted, vouched, committed, .. } = before;
         (self.promised, self.snapshot, self.recorded) = (promised, snapshot, recorded);
         (self.accepted, self.vouched, self.committed) = (accepted, vouched, committed);
     }
 
     /// A commit record became durable. The log has already checked the index and the batch.
     pub fn commit(&mut self, index: Index, digest: Digest, event: u64) {
-        let place = usize::try_from(index.0 - self.base.0 - 1).expect("the log bounds indexes");
-        if self.committed.len() <= place {
-            self.committed.resize(place + 1, None);
+        let slot = usize::try_from(index.0 - self.base.0 - 1).expect("the log bounds indexes");
+        if self.committed.len() <= slot {
+            self.committed.resize(slot + 1, None);
         }
-        self.committed[place].get_or_insert((digest, event));
+        self.committed[slot].get_or_insert((digest, event));
     }
 
     /// The batch that it has durably recorded as committed.
@@ -228,16 +228,17 @@ impl Member {
 
     /// The batch that it had durably recorded as committed by this event.
     pub fn committed_by(&self, index: Index, event: u64) -> Option<Digest> {
-        let place = usize::try_from(index.0.checked_sub(self.base.0 + 1)?).ok()?;
-        let (digest, since) = (*self.committed.get(place)?)?;
+        let slot = usize::try_from(index.0.checked_sub(self.base.0 + 1)?).ok()?;
+        let (digest, since) = (*self.committed.get(slot)?)?;
         (since <= event).then_some(digest)
     }
 
     /// A new incarnation begins.
     pub fn open(&mut self, promised: View, incarnation: Incarnation, event: u64) -> Result<(), Finding> {
         let node = self.node;
-        let number = self.life.number + 1;
-        self.life = Life { number, promised: Some(promised), bound: vec![(promised, event)], ..Life::default() };
+        let number = self.volatile.number + 1;
+        self.volatile =
+            Volatile { number, promised: Some(promised), bound: vec![(promised, event)], ..Volatile::default() };
         if promised < self.promised {
             let durable = self.promised;
             return Err((Oracle::Promise, format!("{node} opens with promise {promised}; {durable} was durable")));
@@ -254,13 +255,13 @@ impl Member {
 
     /// The member makes a promise in memory.
     pub fn promise(&mut self, view: View, event: u64) -> Result<(), Finding> {
-        match self.life.promised {
+        match self.volatile.promised {
             Some(higher) if view < higher => {
                 Err((Oracle::Promise, format!("{} promises {view} after {higher}", self.node)))
             }
             _ => {
-                self.life.promised = Some(view);
-                self.life.bound.push((view, event));
+                self.volatile.promised = Some(view);
+                self.volatile.bound.push((view, event));
                 Ok(())
             }
         }
@@ -281,34 +282,34 @@ impl Member {
 
     /// A batch was executed.
     pub fn apply(&mut self, index: Index) -> Result<(), Finding> {
-        if index != self.life.applied.next() {
-            let (node, applied) = (self.node, self.life.applied);
+        if index != self.volatile.applied.next() {
+            let (node, applied) = (self.node, self.volatile.applied);
             return Err((Oracle::Application, format!("{node} executes {index} right after {applied}")));
         }
-        self.life.applied = index;
+        self.volatile.applied = index;
         Ok(())
     }
 
     /// The state was restored from a snapshot.
     pub fn restore(&mut self, index: Index) -> Result<(), Finding> {
-        if index <= self.life.applied {
-            let (node, applied) = (self.node, self.life.applied);
+        if index <= self.volatile.applied {
+            let (node, applied) = (self.node, self.volatile.applied);
             return Err((Oracle::Application, format!("{node} goes from {applied} back to a snapshot of {index}")));
         }
-        self.life.applied = index;
+        self.volatile.applied = index;
         Ok(())
     }
 
     /// A request was executed.
     pub fn execute(&mut self, index: Index, position: u32) -> Result<(), Finding> {
-        let (node, (last, before)) = (self.node, self.life.executed);
+        let (node, (last, before)) = (self.node, self.volatile.executed);
         if (last, before) >= (index, position) && last != Index::ZERO {
             return Err((
                 Oracle::Once,
                 format!("{node} executes request {position} of {index} after request {before} of {last}"),
             ));
         }
-        self.life.executed = (index, position);
+        self.volatile.executed = (index, position);
         Ok(())
     }
 }
@@ -324,31 +325,31 @@ pub struct Held {
 
 impl Held {
     /// Whether an answer includes this record, or admits that it may be lost.
-    pub fn is_told_by(&self, told: Option<Statement>, loss: bool) -> bool {
+    pub fn agrees_with(&self, reported: Option<Statement>, loss: bool) -> bool {
         if self.committed.is_none() && self.accepted.is_none() {
             return true;
         }
-        let Some(told) = told else { return loss };
-        if loss && !told.certain {
+        let Some(reported) = reported else { return loss };
+        if loss && !reported.certain {
             return true;
         }
         if let Some(committed) = self.committed {
-            let same = told.accepted.is_some_and(|(_, digest)| digest == committed);
-            if told.committed && same || told.unknown.is_some_and(|unknown| unknown.committed) {
+            let same = reported.accepted.is_some_and(|(_, digest)| digest == committed);
+            if reported.committed && same || reported.unknown.is_some_and(|unknown| unknown.committed) {
                 return true;
             }
             // After a loss the commit record may be missing. The same batch must still be reported, as accepted or as a
             // record of which only the id is readable, and, as checked below, not in a lower view than its durable
             // acceptance. The second form was misjudged in `scenarios/commit-lost-after-its-batch-rotted.ios`.
-            let is_named = same || told.unknown.is_some_and(|unknown| unknown.digest == committed);
+            let is_named = same || reported.unknown.is_some_and(|unknown| unknown.digest == committed);
             if !(loss && is_named) {
                 return false;
             }
         }
         let Some((view, digest)) = self.accepted else { return true };
-        told.committed
-            || told.unknown.is_some_and(|unknown| unknown.committed || unknown.view >= view)
-            || told.accepted.is_some_and(|(newer, other)| newer > view || newer == view && other == digest)
+        reported.committed
+            || reported.unknown.is_some_and(|unknown| unknown.committed || unknown.view >= view)
+            || reported.accepted.is_some_and(|(newer, other)| newer > view || newer == view && other == digest)
     }
 }
 
@@ -363,14 +364,14 @@ impl std::fmt::Display for Held {
 }
 
 /// Describes a node's statement.
-pub fn describe(told: Option<Statement>) -> String {
-    let Some(told) = told else { return "absent".to_string() };
-    let mut text = match told.accepted {
-        Some((_, digest)) if told.committed => format!("committed {digest}"),
+pub fn describe(reported: Option<Statement>) -> String {
+    let Some(reported) = reported else { return "absent".to_string() };
+    let mut text = match reported.accepted {
+        Some((_, digest)) if reported.committed => format!("committed {digest}"),
         Some((view, digest)) => format!("accepted {digest} in {view}"),
         None => "without a batch".to_string(),
     };
-    if let Some(unknown) = told.unknown {
+    if let Some(unknown) = reported.unknown {
         text.push_str(&format!(", unknown {} of {}", unknown.digest, unknown.view));
     }
     text
@@ -385,7 +386,7 @@ mod tests {
         let view = |round| View { round, node: NodeId(0) };
         let (this, other) = (Digest(1), Digest(2));
         let held = Held { accepted: Some((view(2), this)), committed: Some(this) };
-        let told = |round, digest, committed, certain| {
+        let reported = |round, digest, committed, certain| {
             Some(Statement {
                 index: Index(1),
                 accepted: Some((view(round), digest)),
@@ -395,17 +396,17 @@ mod tests {
             })
         };
         for (entry, loss, truthful) in [
-            (told(2, this, true, true), false, true),
-            (told(2, this, false, true), false, false),
-            (told(2, this, false, true), true, true),
-            (told(3, this, false, true), true, true),
-            (told(1, this, false, true), true, false),
-            (told(1, this, false, false), true, true),
-            (told(3, other, false, true), true, false),
+            (reported(2, this, true, true), false, true),
+            (reported(2, this, false, true), false, false),
+            (reported(2, this, false, true), true, true),
+            (reported(3, this, false, true), true, true),
+            (reported(1, this, false, true), true, false),
+            (reported(1, this, false, false), true, true),
+            (reported(3, other, false, true), true, false),
             (None, true, true),
             (None, false, false),
         ] {
-            assert_eq!(held.is_told_by(entry, loss), truthful, "{entry:?} loss={loss}");
+            assert_eq!(held.agrees_with(entry, loss), truthful, "{entry:?} loss={loss}");
         }
     }
 }

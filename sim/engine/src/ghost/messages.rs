@@ -2,7 +2,7 @@
 
 use super::{
     Finding, Ghost,
-    member::{AskedRead, Held, Life, Statement, describe},
+    member::{AskedRead, Held, Statement, Volatile, describe},
 };
 use crate::oracle::Oracle;
 use iosdb_core::{
@@ -59,7 +59,7 @@ impl Ghost {
                 self.checks.count(Oracle::Proposal);
                 self.log.see_proposal(*view, *index, *digest)?;
                 self.holds(node, "acknowledges", *view, *index, *digest)?;
-                self.lives(node, *incarnation)?;
+                self.check_incarnation(node, *incarnation)?;
                 self.vouch(node, *view, "Accepted")
             }
             PeerMessage::Chosen { index, digest, .. } => self.chosen(node, "tells", *index, *digest),
@@ -79,7 +79,7 @@ impl Ghost {
                 self.follows(node, *view, checkpoint.as_deref().copied())
             }
             PeerMessage::HighWater { high, commit_index, view, .. } => {
-                self.tells_reach(node, (to, view.epoch()), *high, *commit_index)
+                self.check_reach(node, (to, view.epoch()), *high, *commit_index)
             }
             PeerMessage::ReadIndex { index: Some(index), .. } => self.refers(node, to, *index),
             // The promise named here only makes the receiver try a higher view, so it need not be durable.
@@ -165,7 +165,7 @@ impl Ghost {
     }
 
     fn hello(&mut self, node: NodeId, hello: &Hello) -> Result<(), Finding> {
-        self.lives(node, hello.incarnation)?;
+        self.check_incarnation(node, hello.incarnation)?;
         let nonce = *self.member(node).nonce.get_or_insert(hello.nonce);
         if nonce != hello.nonce {
             return Err((
@@ -183,7 +183,7 @@ impl Ghost {
         if !promise.loss {
             self.knows_itself(node, Oracle::Recovery, "promises that it tells everything")?;
         }
-        let told = promise.entries.iter().map(|entry| Statement {
+        let reported = promise.entries.iter().map(|entry| Statement {
             index: entry.index,
             accepted: entry.acceptance(),
             committed: entry.committed,
@@ -194,9 +194,9 @@ impl Ghost {
         // Entries up to the commit index are covered as a whole. Acceptances in the promised view or above were made
         // after the promise.
         let from = promise.from.max(promise.commit_index.max(promise.compacted_below).next());
-        let until = self.member(node).life.promised_at(promise.view);
+        let until = self.member(node).volatile.promised_at(promise.view);
         let answer = Answer { from, to: promise.to, below: promise.view, until, loss: promise.loss };
-        self.tells(node, answer, told, "promises")?;
+        self.check_statements(node, answer, reported, "promises")?;
         for entry in &promise.entries {
             let Some((view, digest)) = entry.acceptance() else { continue };
             if entry.committed {
@@ -209,31 +209,31 @@ impl Ghost {
     }
 
     /// Compares a node's report, in ascending order of index, with its durable records.
-    pub(super) fn tells(
+    pub(super) fn check_statements(
         &self,
         node: NodeId,
         answer: Answer,
-        told: impl Iterator<Item = Statement>,
+        reported: impl Iterator<Item = Statement>,
         does: &str,
     ) -> Result<(), Finding> {
-        let mut told = told.peekable();
+        let mut reported = reported.peekable();
         let end = answer.to.min(self.log.last().next());
         for index in (answer.from.max(self.log.first()).0..end.0).map(Index) {
-            while told.next_if(|entry| entry.index < index).is_some() {}
-            let entry = told.next_if(|entry| entry.index == index);
+            while reported.next_if(|entry| entry.index < index).is_some() {}
+            let entry = reported.next_if(|entry| entry.index == index);
             let accepted = self.log.accepted(node, index, answer.below);
             let committed = self.members[usize::from(node.0)].committed_by(index, answer.until);
             let held = Held { accepted, committed };
-            if !held.is_told_by(entry, answer.loss) {
-                let told = describe(entry);
-                return Err((Oracle::Recovery, format!("{node} {does} {index} as {told}; durable is {held}")));
+            if !held.agrees_with(entry, answer.loss) {
+                let reported = describe(entry);
+                return Err((Oracle::Recovery, format!("{node} {does} {index} as {reported}; durable is {held}")));
             }
         }
         Ok(())
     }
 
     /// A node tells readers the last index of its log.
-    fn tells_reach(
+    fn check_reach(
         &mut self,
         node: NodeId,
         (to, epoch): (NodeSet, Epoch),
@@ -241,7 +241,7 @@ impl Ghost {
         commit_index: Index,
     ) -> Result<(), Finding> {
         let at = self.events;
-        self.member(node).told.extend(to.iter().map(|reader| ((reader, epoch), at)));
+        self.member(node).reach_reported.extend(to.iter().map(|reader| ((reader, epoch), at)));
         if !self.votes(node, epoch)? {
             return Err((Oracle::Epoch, format!("{node} answers a quorum read, and has no vote in epoch {epoch}")));
         }
@@ -299,7 +299,7 @@ impl Ghost {
         match response {
             ClientResponse::Read { tag, .. } => self.read(node, connection, *tag),
             ClientResponse::Refused { request: RequestKey::Tag(tag), .. } => {
-                self.member(node).life.refuse(connection, *tag);
+                self.member(node).volatile.refuse(connection, *tag);
                 Ok(())
             }
             ClientResponse::Written { session, sequence, revision, payload } => {
@@ -333,7 +333,7 @@ impl Ghost {
         self.checks.count(Oracle::Read);
         self.has_state(node)?;
         let mut last = None;
-        for asked in self.member(node).life.asked(connection, tag) {
+        for asked in self.member(node).volatile.asked(connection, tag) {
             let found = match asked.mode {
                 // Whether such a state ever existed is checked on the clients' history.
                 ReadMode::Stale => Ok(()),
@@ -346,7 +346,7 @@ impl Ghost {
                 }
             };
             if found.is_ok() {
-                self.member(node).life.answer(connection, tag, asked);
+                self.member(node).volatile.answer(connection, tag, asked);
                 return Ok(());
             }
             last = Some(found);
@@ -358,7 +358,7 @@ impl Ghost {
     /// A node that answers a linearizable read must have executed everything that any member had executed when the read
     /// arrived.
     fn sees(&self, node: NodeId, asked: AskedRead) -> Result<(), Finding> {
-        let (applied, executed) = (self.members[usize::from(node.0)].life.applied, asked.executed);
+        let (applied, executed) = (self.members[usize::from(node.0)].volatile.applied, asked.executed);
         if applied >= executed {
             return Ok(());
         }
@@ -373,33 +373,33 @@ impl Ghost {
     /// one referred to it by a participant.
     fn surveyed(&self, node: NodeId, asked: AskedRead) -> Result<(), Finding> {
         self.sees(node, asked)?;
-        let mut told = NodeSet::EMPTY;
+        let mut reported = NodeSet::EMPTY;
         for epoch in (asked.epoch.0..=self.promised(node).epoch().0).map(Epoch) {
             let stretch = self.log.epochs().of(epoch)?;
             // A reader that holds the last entry waits for the end of the epoch. The next one may be at work by then.
             if stretch.last.is_some_and(|last| asked.accepted >= last) {
                 continue;
             }
-            let tells = |id: &NodeId| {
-                let at = self.members[usize::from(id.0)].told.get(&(node, epoch));
+            let has_reported = |id: &NodeId| {
+                let at = self.members[usize::from(id.0)].reach_reported.get(&(node, epoch));
                 *id == node && !self.losses.is_incomplete(node) || at.is_some_and(|at| *at > asked.at)
             };
-            told = self.everyone.iter().filter(tells).collect();
-            if stretch.quorums.phase1(told) {
+            reported = self.everyone.iter().filter(has_reported).collect();
+            if stretch.quorums.phase1(reported) {
                 return Ok(());
             }
         }
-        Err((Oracle::Read, format!("{node} answers a participant read; only {told} told how far their logs go")))
+        Err((Oracle::Read, format!("{node} answers a participant read; only {reported} told how far their logs go")))
     }
 
     /// A leader may have been replaced unnoticed since its last heartbeat. It was still the leader when the read
     /// arrived if a phase 2 quorum followed it after that, or if it held a lease.
     fn confirmed(&self, node: NodeId, asked: AskedRead) -> Result<(), Finding> {
         self.sees(node, asked)?;
-        let Some(view) = self.members[usize::from(node.0)].life.led else {
+        let Some(view) = self.members[usize::from(node.0)].volatile.led else {
             return Err((Oracle::Read, format!("{node} answers a read without ever having led")));
         };
-        let Life { leased, confirmed, .. } = &self.members[usize::from(node.0)].life;
+        let Volatile { leased, confirmed, .. } = &self.members[usize::from(node.0)].volatile;
         if leased.is_some_and(|at| at >= asked.at) || asked.at < *confirmed {
             return Ok(());
         }
@@ -429,11 +429,11 @@ impl Ghost {
 
     /// A member is about to lead another view.
     pub(super) fn remember_confirmed(&mut self, node: NodeId) -> Result<(), Finding> {
-        if let Some(view) = self.member(node).life.led
+        if let Some(view) = self.member(node).volatile.led
             && let Some(event) = self.last_followed(node, view)?
         {
-            let life = &mut self.member(node).life;
-            life.confirmed = life.confirmed.max(event);
+            let volatile = &mut self.member(node).volatile;
+            volatile.confirmed = volatile.confirmed.max(event);
         }
         Ok(())
     }
@@ -442,16 +442,16 @@ impl Ghost {
     /// followed the leader, or before it last relied on its lease.
     fn refers(&mut self, node: NodeId, to: NodeSet, index: Index) -> Result<(), Finding> {
         self.checks.count(Oracle::Read);
-        let Some(view) = self.member(node).life.led else {
+        let Some(view) = self.member(node).volatile.led else {
             return Err((Oracle::Read, format!("{node} tells {to} to read up to {index} without ever having led")));
         };
-        let by_lease = self.members[usize::from(node.0)].life.leased;
+        let by_lease = self.members[usize::from(node.0)].volatile.leased;
         let Some(event) = self.last_followed(node, view)?.max(by_lease) else {
             return Err((Oracle::Read, format!("{node} tells {to} to read up to {index}, and nobody follows it")));
         };
         for reader in to.iter() {
-            let life = &mut self.member(reader).life;
-            life.referred = life.referred.max(event);
+            let volatile = &mut self.member(reader).volatile;
+            volatile.referred = volatile.referred.max(event);
         }
         Ok(())
     }
@@ -459,7 +459,7 @@ impl Ghost {
     /// After a read arrived at a participant, a confirmed leader sent the read index.
     fn referred(&self, node: NodeId, asked: AskedRead) -> Result<(), Finding> {
         self.sees(node, asked)?;
-        if asked.at < self.members[usize::from(node.0)].life.referred {
+        if asked.at < self.members[usize::from(node.0)].volatile.referred {
             return Ok(());
         }
         Err((Oracle::Read, format!("{node} answers a read that no leader has confirmed since it arrived")))
@@ -468,7 +468,7 @@ impl Ghost {
     /// A reply reports the effect of the log up to `index`.
     fn answers(&mut self, node: NodeId, index: Index) -> Result<(), Finding> {
         self.checks.count(Oracle::Commit);
-        let (applied, prefix) = (self.member(node).life.applied, self.log.prefix());
+        let (applied, prefix) = (self.member(node).volatile.applied, self.log.prefix());
         if index <= applied.min(prefix) {
             return Ok(());
         }

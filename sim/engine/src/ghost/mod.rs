@@ -26,7 +26,7 @@ mod tests;
 use log::Log;
 pub use log::Outcome;
 use loss::Losses;
-use member::{AskedRead, Member, Statement};
+use member::{AskedRead, MemberFacts, Statement};
 use messages::{Answer, EVERY_VIEW};
 use time::Stamps;
 
@@ -80,9 +80,9 @@ pub struct Ghost {
     /// The sum of all forward clock jumps.
     jumped: Span,
     log: Log,
-    members: Vec<Member>,
+    members: Vec<MemberFacts>,
     /// Members whose disk may go back to an earlier state, with that state: a disk that lies about syncs, or a copy.
-    remembered: Vec<(Member, Log)>,
+    remembered: Vec<(MemberFacts, Log)>,
     /// Members that run on an old copy that their peers reject. Their state and messages are ignored.
     outcasts: NodeSet,
     /// For each view that had a leader: the leader's incarnation at that time.
@@ -114,7 +114,7 @@ impl Ghost {
             rate_ppm: u64::from(rate_ppm),
             jumped: Span::ZERO,
             log: Log::new(configuration),
-            members: everyone.iter().map(Member::new).collect(),
+            members: everyone.iter().map(MemberFacts::new).collect(),
             remembered: Vec::new(),
             outcasts: NodeSet::EMPTY,
             answered_changes: BTreeSet::new(),
@@ -190,7 +190,7 @@ impl Ghost {
     /// A member stops because it has no vote in `epoch`.
     pub fn leaves(&mut self, now: Time, node: NodeId, epoch: Epoch) {
         let found = self.may_leave(node, epoch);
-        self.judge(now, found);
+        self.check(now, found);
     }
 
     /// Whether a batch is chosen at `index`.
@@ -201,7 +201,7 @@ impl Ghost {
     /// The highest view that `node` has promised, durably or only in memory.
     pub fn promised(&self, node: NodeId) -> View {
         let member = &self.members[usize::from(node.0)];
-        member.life.promised.unwrap_or(View::ZERO).max(member.promised)
+        member.volatile.promised.unwrap_or(View::ZERO).max(member.promised)
     }
 
     /// The view of the latest durable acceptance of `node` at `index`.
@@ -241,8 +241,8 @@ impl Ghost {
 
     /// Ends the uncertainty: the disk of a member goes back to the remembered state, or it never will.
     pub fn decide(&mut self, node: NodeId, goes_back: bool) {
-        let Some(place) = self.remembered.iter().position(|(member, _)| member.node() == node) else { return };
-        let (member, log) = self.remembered.swap_remove(place);
+        let Some(slot) = self.remembered.iter().position(|(member, _)| member.node() == node) else { return };
+        let (member, log) = self.remembered.swap_remove(slot);
         if goes_back {
             self.log.forget(node, &log);
             self.member(node).forget(member);
@@ -314,7 +314,7 @@ impl Ghost {
             // Slot records only repeat what the bodies say, and notes about lost records do not prove an acceptance.
             Fact::Unknown { .. } | Fact::Loss | Fact::Whole | Fact::Slot { .. } | Fact::Newest { .. } => Ok(()),
         };
-        self.judge(now, found);
+        self.check(now, found);
     }
 
     /// A node was started and has read its disk. Called before its trace events.
@@ -323,7 +323,7 @@ impl Ghost {
             return;
         }
         self.checks.count(Oracle::Recovery);
-        let told = recovered.entries.iter().map(|entry| Statement {
+        let reported = recovered.entries.iter().map(|entry| Statement {
             index: entry.index,
             accepted: entry.accepted.as_ref().map(|(view, batch)| (*view, batch.digest())),
             committed: entry.committed,
@@ -335,13 +335,13 @@ impl Ghost {
             Some(seal) => self.is_state(node, "recovers", seal.index, seal.state_hash),
             None => self.compacted(node, "recovers", recovered.base),
         };
-        self.judge(now, found);
+        self.check(now, found);
         let from = recovered.base.next();
         let answer = Answer { from, to: Index(u64::MAX), below: EVERY_VIEW, until: u64::MAX, loss: recovered.loss };
-        let found = self.tells(node, answer, told, "recovers");
-        self.judge(now, found);
+        let found = self.check_statements(node, answer, reported, "recovers");
+        self.check(now, found);
         let found = self.check_commit_index(node, "recovers", recovered.commit_index);
-        self.judge(now, found);
+        self.check(now, found);
     }
 
     /// A message leaves a node. Called once for a broadcast.
@@ -351,7 +351,7 @@ impl Ghost {
         }
         self.now = now;
         let found = self.check_message(node, to, message);
-        self.judge(now, found);
+        self.check(now, found);
     }
 
     /// A node receives a client's request.
@@ -368,7 +368,7 @@ impl Ghost {
         let accepted = if self.losses.is_incomplete(node) { Index::ZERO } else { self.member(node).accepted };
         let epoch = self.promised(node).epoch();
         let asked = AskedRead { mode, at: self.events, executed: self.executed, epoch, accepted };
-        self.member(node).life.ask(connection, tag, asked);
+        self.member(node).volatile.ask(connection, tag, asked);
     }
 
     /// A reply leaves a node.
@@ -377,7 +377,7 @@ impl Ghost {
             return;
         }
         let found = self.check_reply(node, connection, response);
-        self.judge(now, found);
+        self.check(now, found);
     }
 
     /// A node reports a trace event.
@@ -387,14 +387,14 @@ impl Ghost {
         }
         self.now = now;
         let found = self.check_note(now, node, note);
-        self.judge(now, found);
+        self.check(now, found);
     }
 
-    fn member(&mut self, node: NodeId) -> &mut Member {
+    fn member(&mut self, node: NodeId) -> &mut MemberFacts {
         &mut self.members[usize::from(node.0)]
     }
 
-    fn judge(&mut self, time: Time, found: Result<(), Finding>) {
+    fn check(&mut self, time: Time, found: Result<(), Finding>) {
         if let Err((oracle, text)) = found {
             self.violation.get_or_insert(Violation { oracle, time, text });
         }

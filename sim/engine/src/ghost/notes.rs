@@ -15,7 +15,7 @@ impl Ghost {
             Note::Candidate { view } => self.leads(node, view, "is a candidate for"),
             Note::Leading { view, .. } => {
                 self.remember_confirmed(node)?;
-                self.member(node).life.led = Some(view);
+                self.member(node).volatile.led = Some(view);
                 self.leads(node, view, "leads")?;
                 self.phase1_quorum(node, view)
             }
@@ -69,12 +69,12 @@ impl Ghost {
         }
     }
 
-    fn opened(&mut self, node: NodeId, promised: View, life: Incarnation, loss: bool) -> Result<(), Finding> {
+    fn opened(&mut self, node: NodeId, promised: View, volatile: Incarnation, loss: bool) -> Result<(), Finding> {
         self.checks.count(Oracle::Promise);
         self.stamps.forget(node);
         self.starts(node, loss);
         let at = self.events;
-        self.member(node).open(promised, life, at)
+        self.member(node).open(promised, volatile, at)
     }
 
     fn repeated(&mut self, node: NodeId, session: SessionId, sequence: Sequence) -> Result<(), Finding> {
@@ -106,7 +106,7 @@ impl Ghost {
         self.member(node).execute(index, position)?;
         let effect = Effect { index, position, reply: None };
         let first = *self.effects.entry((session, sequence)).or_insert_with(|| {
-            self.stamps.sign_of_life(session, index);
+            self.stamps.note_activity(session, index);
             effect
         });
         if (first.index, first.position) != (index, position) {

@@ -15,7 +15,7 @@ impl Ghost {
         self.checks.count(Oracle::Agreement);
         self.checks.count(Oracle::Acceptance);
         self.checks.count(Oracle::Epoch);
-        let news = self.log.accept(node, view, index, digest)?;
+        let is_new = self.log.accept(node, view, index, digest)?;
         let member = self.member(node);
         member.accepted = member.accepted.max(index);
         let (vouched, entered) = (member.vouched, member.promised.epoch());
@@ -25,7 +25,7 @@ impl Ghost {
                 format!("{node} accepts {index} in {view}, and has durably entered only epoch {entered}"),
             ));
         }
-        if news && view < vouched {
+        if is_new && view < vouched {
             return Err((
                 Oracle::Acceptance,
                 format!("{node} accepts {digest} at {index} in {view} after it has vouched for {vouched}"),
@@ -47,8 +47,8 @@ impl Ghost {
     pub(super) fn votes(&self, node: NodeId, epoch: Epoch) -> Result<bool, Finding> {
         let member = &self.members[usize::from(node.0)];
         let Stretch { draft, disks, .. } = self.log.epochs().of(epoch)?;
-        let Some(place) = draft.members.iter().position(|id| *id == node) else { return Ok(false) };
-        Ok(disks.get(place).map_or(!member.joined, |disk| member.nonce.is_none_or(|nonce| nonce == *disk)))
+        let Some(position) = draft.members.iter().position(|id| *id == node) else { return Ok(false) };
+        Ok(disks.get(position).map_or(!member.joined, |disk| member.nonce.is_none_or(|nonce| nonce == *disk)))
     }
 
     /// A member stops for good. A phase 2 quorum of `epoch` must hold everything before it, and its own disk must have
@@ -184,14 +184,14 @@ impl Ghost {
 
     pub(super) fn leads(&mut self, node: NodeId, view: View, does: &str) -> Result<(), Finding> {
         self.owns(node, view, does)?;
-        let life = self.member(node).life.number;
-        let first = *self.led.entry(view).or_insert(life);
-        if first == life {
+        let volatile = self.member(node).volatile.number;
+        let first = *self.led.entry(view).or_insert(volatile);
+        if first == volatile {
             return Ok(());
         }
         Err((
             Oracle::Leadership,
-            format!("{node} {does} {view} as incarnation {life}, after incarnation {first} led it"),
+            format!("{node} {does} {view} as incarnation {volatile}, after incarnation {first} led it"),
         ))
     }
 
@@ -235,7 +235,7 @@ impl Ghost {
         Ok(())
     }
 
-    pub(super) fn lives(&mut self, node: NodeId, incarnation: Incarnation) -> Result<(), Finding> {
+    pub(super) fn check_incarnation(&mut self, node: NodeId, incarnation: Incarnation) -> Result<(), Finding> {
         self.checks.count(Oracle::Promise);
         let durable = self.member(node).incarnation;
         if incarnation <= durable {
@@ -257,18 +257,18 @@ impl Ghost {
     pub(super) fn leases(&mut self, node: NodeId) -> Result<(), Finding> {
         self.checks.count(Oracle::Read);
         let no_lease = || (Oracle::Read, format!("{node} relies on a lease that it cannot have"));
-        let view = self.members[usize::from(node.0)].life.led.ok_or_else(no_lease)?;
+        let view = self.members[usize::from(node.0)].volatile.led.ok_or_else(no_lease)?;
         let stretch = self.log.epochs().of(view.epoch())?;
         let (lease, quorums) = (stretch.lease().ok_or_else(no_lease)?, &stretch.quorums);
         // Once this epoch is committed, the next one may be at work. The lease does not bind its voters.
-        if stretch.last.is_some_and(|last| self.members[usize::from(node.0)].life.applied >= last) {
+        if stretch.last.is_some_and(|last| self.members[usize::from(node.0)].volatile.applied >= last) {
             return Err((
                 Oracle::Read,
                 format!("{node} relies on a lease of {view}, and has executed all of that epoch"),
             ));
         }
         let at = self.events;
-        self.members[usize::from(node.0)].life.leased = Some(at);
+        self.members[usize::from(node.0)].volatile.leased = Some(at);
         // A member that has entered a later epoch knows that this one is over. Then the read waits for its last index,
         // and is confirmed anew.
         let lost = |id: &NodeId| {

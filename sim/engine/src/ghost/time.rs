@@ -54,7 +54,7 @@ impl Stamps {
     }
 
     /// A request of `session` takes effect for the first time anywhere.
-    pub(super) fn sign_of_life(&mut self, session: SessionId, index: Index) {
+    pub(super) fn note_activity(&mut self, session: SessionId, index: Index) {
         let last = self.signs.entry(session).or_insert(index);
         *last = index.max(*last);
     }

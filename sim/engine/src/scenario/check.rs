@@ -13,7 +13,7 @@ use iosdb_core::{
 
 /// The location of a problem.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Place {
+pub enum Location {
     /// The directive with this name.
     Directive(&'static str),
     /// This line of the plan, from 0.
@@ -36,8 +36,8 @@ const RATES: std::ops::RangeInclusive<u64> = 1000..=1 << 40;
 pub const SKEW_MAX: i32 = 100_000;
 
 impl Cluster {
-    /// The machines that found the cluster.
-    pub fn founders(&self) -> Vec<NodeId> {
+    /// The machines that bootstrap the cluster.
+    pub fn initial_members(&self) -> Vec<NodeId> {
         (0..self.nodes.saturating_sub(self.spares)).map(NodeId).collect()
     }
 
@@ -46,10 +46,10 @@ impl Cluster {
         (0..self.nodes).map(NodeId).collect()
     }
 
-    /// The configuration that the cluster is founded with, or the reason why it is invalid.
+    /// The configuration that the cluster is bootstrapped with, or the reason why it is invalid.
     pub fn configuration(&self) -> Result<Configuration, String> {
         let draft = ConfigurationDraft {
-            members: self.founders(),
+            members: self.initial_members(),
             quorum: self.quorum.clone(),
             window: self.window,
             index_exclusivity: self.index_exclusivity,
@@ -64,17 +64,17 @@ impl Cluster {
 }
 
 /// The first problem of a scenario, if there is one.
-pub fn problem(scenario: &Scenario) -> Option<(Place, String)> {
+pub fn problem(scenario: &Scenario) -> Option<(Location, String)> {
     directives(scenario)
-        .map_err(|(name, problem)| (Place::Directive(name), problem))
+        .map_err(|(name, problem)| (Location::Directive(name), problem))
         .and_then(|()| {
-            scenario.plan.iter().enumerate().try_for_each(|(place, line)| {
-                plan_line(scenario, line).map_err(|problem| (Place::Plan(place), problem))
+            scenario.plan.iter().enumerate().try_for_each(|(position, line)| {
+                plan_line(scenario, line).map_err(|problem| (Location::Plan(position), problem))
             })
         })
         .and_then(|()| {
-            scenario.overrides.iter().enumerate().try_for_each(|(place, over)| {
-                override_line(scenario, over).map_err(|problem| (Place::Override(place), problem))
+            scenario.overrides.iter().enumerate().try_for_each(|(position, over)| {
+                override_line(scenario, over).map_err(|problem| (Location::Override(position), problem))
             })
         })
         .err()
@@ -103,7 +103,9 @@ fn directives(scenario: &Scenario) -> Result<(), (&'static str, String)> {
 fn whole_history(Scenario { cluster, workload, .. }: &Scenario) -> Result<(), String> {
     let least = Cluster::default().history_bytes;
     require(!workload.needs_whole_history() || cluster.history_bytes >= least, || {
-        format!("lockers and tellers need the whole history: set history_bytes to at least {least}, or leave it out")
+        format!(
+            "lockers and bank clients need the whole history: set history_bytes to at least {least}, or leave it out"
+        )
     })
 }
 
@@ -114,7 +116,7 @@ fn cluster(cluster: &Cluster) -> Result<(), String> {
     require(cluster.spares < cluster.nodes, || format!("spares={} leaves no member", cluster.spares))?;
     require(cluster.clients <= CLIENTS_MAX, || format!("clients={} is above {CLIENTS_MAX}", cluster.clients))?;
     require((1..=NODES_MAX).contains(&cluster.known_members), || {
-        format!("told={} is not within 1 to {NODES_MAX}", cluster.known_members)
+        format!("known_members={} is not within 1 to {NODES_MAX}", cluster.known_members)
     })?;
     let configuration = cluster.configuration()?;
     cluster.options.check().map_err(|error| error.to_string())?;
@@ -181,10 +183,10 @@ fn disk(scenario: &Scenario) -> Result<(), String> {
 }
 
 fn clocks(scenario: &Scenario) -> Result<(), String> {
-    for (place, (node, ppm)) in scenario.clocks.iter().enumerate() {
+    for (position, (node, ppm)) in scenario.clocks.iter().enumerate() {
         member(scenario, *node)?;
         skew(*ppm)?;
-        let before = place.checked_sub(1).map(|before| scenario.clocks[before].0);
+        let before = position.checked_sub(1).map(|before| scenario.clocks[before].0);
         require(before.is_none_or(|before| before < *node), || format!("the clock of {node} is set twice"))?;
     }
     Ok(())
@@ -281,18 +283,18 @@ pub(crate) fn verbs(operation: &Operation) -> Result<(), String> {
 
 fn override_line(scenario: &Scenario, over: &Override) -> Result<(), String> {
     match over {
-        Override::Message { from, to, nth, fate, .. } => {
+        Override::Message { from, to, nth, effect, .. } => {
             link(scenario, *from, *to)?;
             require(*nth != Some(0), || "nth is counted from 1".into())?;
-            match fate {
-                super::MessageFate::Delay(span) | super::MessageFate::Duplicate(span) => time(*span),
-                super::MessageFate::Drop => Ok(()),
+            match effect {
+                super::Delivery::Delay(span) | super::Delivery::Duplicate(span) => time(*span),
+                super::Delivery::Drop => Ok(()),
             }
         }
-        Override::Sync { node, nth, fate } => {
+        Override::Sync { node, nth, effect } => {
             member(scenario, *node)?;
             require(*nth >= 1, || "nth is counted from 1".into())?;
-            if let super::SyncFate::Latency(span) = fate { time(*span) } else { Ok(()) }
+            if let super::SyncEffect::Latency(span) = effect { time(*span) } else { Ok(()) }
         }
     }
 }

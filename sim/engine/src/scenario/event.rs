@@ -244,11 +244,11 @@ impl EventKind {
     pub const FIRST_STEP: u32 = 83;
 
     pub fn is_step(self) -> bool {
-        self.place() >= Self::FIRST_STEP
+        self.position() >= Self::FIRST_STEP
     }
 
     /// A number below 128 for each event. For messages, it depends on their kind.
-    pub fn place(self) -> u32 {
+    pub fn position(self) -> u32 {
         match self {
             EventKind::Sends(kind) => kind as u32,
             EventKind::Receives(kind) => 40 + kind as u32,
@@ -346,8 +346,8 @@ mod tests {
         let kinds = MessageKind::NAMES.iter().map(|(kind, _)| *kind);
         let of_messages = kinds.flat_map(|kind| [EventKind::Sends(kind), EventKind::Receives(kind)]);
         let events: Vec<_> = EventKind::NAMES.iter().map(|(event, _)| *event).chain(of_messages).collect();
-        let places: BTreeSet<u32> = events.iter().map(|event| event.place()).collect();
-        assert_eq!(places.len(), events.len());
-        assert!(places.iter().all(|place| *place < 128));
+        let positions: BTreeSet<u32> = events.iter().map(|event| event.position()).collect();
+        assert_eq!(positions.len(), events.len());
+        assert!(positions.iter().all(|position| *position < 128));
     }
 }

@@ -203,7 +203,7 @@ record! { Cluster {
     "index_exclusivity" => index_exclusivity;
     "implicit_commit" => implicit_commit;
     "clients" => clients;
-    "told" => known_members;
+    "known_members" => known_members;
     "lease" => lease;
     "session_ttl" => session_ttl;
     "history_bytes" => history_bytes;
@@ -289,5 +289,5 @@ record! { Workload {
     "claim_faults" => claim_faults;
     "lease" => lease;
     "tokens" => tokens;
-    "tellers" => tellers;
+    "bank_clients" => bank_clients;
 } }

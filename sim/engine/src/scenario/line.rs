@@ -1,7 +1,7 @@
 //! Parses client operations and overrides.
 
 use super::{
-    End, MessageFate, Operation, Override, SyncFate, Verb,
+    Delivery, End, Operation, Override, SyncEffect, Verb,
     fields::Value,
     parse::{Words, kind, node, span, unknown, view},
 };
@@ -69,12 +69,12 @@ pub(super) fn set(rest: &mut Words<'_>) -> Result<Override, String> {
             other => return Err(unknown("key", other, ["view", "index", "nth"])),
         }
     }
-    let fate = match what {
-        "delay" => MessageFate::Delay(span(rest.next("a length of time")?)?),
-        "duplicate" => MessageFate::Duplicate(span(rest.next("a length of time")?)?),
-        _ => MessageFate::Drop,
+    let effect = match what {
+        "delay" => Delivery::Delay(span(rest.next("a length of time")?)?),
+        "duplicate" => Delivery::Duplicate(span(rest.next("a length of time")?)?),
+        _ => Delivery::Drop,
     };
-    Ok(Override::Message { from, to, kind, view: at_view, index, nth, fate })
+    Ok(Override::Message { from, to, kind, view: at_view, index, nth, effect })
 }
 
 fn set_sync(rest: &mut Words<'_>) -> Result<Override, String> {
@@ -83,11 +83,11 @@ fn set_sync(rest: &mut Words<'_>) -> Result<Override, String> {
         Some(("nth", value)) => Value::read(value)?,
         _ => return Err("nth=K must follow the node: which of its disk operations".into()),
     };
-    let fate = match rest.next("lost, kept, torn or a length of time")? {
-        "lost" => SyncFate::Lost,
-        "kept" => SyncFate::Kept,
-        "torn" => SyncFate::Torn,
-        time => SyncFate::Latency(span(time).map_err(|_| unknown("fate", time, ["lost", "kept", "torn", "10ms"]))?),
+    let effect = match rest.next("lost, kept, torn or a length of time")? {
+        "lost" => SyncEffect::Lost,
+        "kept" => SyncEffect::Kept,
+        "torn" => SyncEffect::Torn,
+        time => SyncEffect::Latency(span(time).map_err(|_| unknown("effect", time, ["lost", "kept", "torn", "10ms"]))?),
     };
-    Ok(Override::Sync { node, nth, fate })
+    Ok(Override::Sync { node, nth, effect })
 }

@@ -44,7 +44,7 @@ pub use fields::Percent;
 pub use operation::{ClaimKind, Operation, Verb, Workload};
 pub use order::{Order, RankedBy};
 pub use parse::ParseError;
-pub use plan::{Condition, End, Line, MessageFate, Override, SyncFate, Trigger, Who};
+pub use plan::{Condition, Delivery, End, Line, Override, SyncEffect, Trigger, Who};
 
 use crate::oracle::Oracle;
 use iosdb_core::{
@@ -112,7 +112,7 @@ pub enum Expect {
 pub struct Cluster {
     /// The number of machines, 1 to [`NODES_MAX`].
     pub nodes: u8,
-    /// The last so many of them do not found the cluster. They have no disk until they join.
+    /// The last so many of them do not bootstrap the cluster. They have no disk until they join.
     pub spares: u8,
     pub quorum: QuorumSpec,
     /// The number of indexes that may be proposed beyond the chosen prefix.

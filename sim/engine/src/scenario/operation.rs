@@ -51,7 +51,7 @@ impl Operation {
     /// Whether two of its verbs may write the same key.
     pub fn writes_twice(&self) -> bool {
         let keys: Vec<_> = self.verbs.iter().filter_map(Verb::written).collect();
-        (1..keys.len()).any(|place| keys[..place].contains(&keys[place]))
+        (1..keys.len()).any(|position| keys[..position].contains(&keys[position]))
     }
 
     /// Whether it cannot change anything, so that it may be sent as a read.
@@ -109,7 +109,7 @@ pub struct Workload {
     /// Whether holders of the lock write with their fencing tokens.
     pub tokens: bool,
     /// The number of clients that move money between accounts.
-    pub tellers: u8,
+    pub bank_clients: u8,
 }
 
 /// What lockers claim: `lock`, `election`, `semaphore:PERMITS` or `lease`.
@@ -151,15 +151,15 @@ impl Default for Workload {
             claim_faults: false,
             lease: Span::ZERO,
             tokens: true,
-            tellers: 0,
+            bank_clients: 0,
         }
     }
 }
 
 impl Workload {
-    /// Whether the store must keep every change, because the checks of lockers and tellers read them all.
+    /// Whether the store must keep every change, because the checks of lockers and bank clients read them all.
     pub fn needs_whole_history(&self) -> bool {
-        self.lockers > 0 || self.tellers > 0
+        self.lockers > 0 || self.bank_clients > 0
     }
 
     /// The number of operations that belong to `client`.
@@ -172,7 +172,7 @@ impl Workload {
     pub fn operation(&self, choose: Chooser, client: u8, number: u32) -> Operation {
         let key = |what: u64| [u64::from(client), u64::from(number), what];
         let percent = |what| choose.between(0, 99, Stream::Operation, &key(what));
-        let verb = |place: u64, read: bool| self.verb(choose, client, number, place, read);
+        let verb = |position: u64, read: bool| self.verb(choose, client, number, position, read);
         if percent(0) < u64::from(self.reads.0) {
             let mode = match () {
                 () if percent(3) < u64::from(self.participant.0) => ReadMode::Participant,
@@ -186,8 +186,8 @@ impl Workload {
         }
         let count = choose.between(2, 4, Stream::Operation, &key(2));
         let mut operation = Operation::by_leader(Vec::new());
-        for place in 0..count {
-            operation.verbs.push(verb(place, percent(10 + place) < 40));
+        for position in 0..count {
+            operation.verbs.push(verb(position, percent(10 + position) < 40));
             if operation.writes_twice() {
                 let key = operation.verbs.pop().as_ref().and_then(Verb::written).unwrap_or_default().to_vec();
                 operation.verbs.push(Verb::Get(key));
@@ -217,9 +217,9 @@ impl Workload {
         choose.span(self.think, Stream::Think, &[u64::from(client), u64::from(number)])
     }
 
-    fn verb(&self, choose: Chooser, client: u8, number: u32, place: u64, read: bool) -> Verb {
+    fn verb(&self, choose: Chooser, client: u8, number: u32, position: u64, read: bool) -> Verb {
         let draw = |low, high, what: u64| {
-            choose.between(low, high, Stream::Operation, &[u64::from(client), u64::from(number), place, what])
+            choose.between(low, high, Stream::Operation, &[u64::from(client), u64::from(number), position, what])
         };
         let name = format!("k{}", draw(0, u64::from(self.keys.max(1)) - 1, 0)).into_bytes();
         if read {
@@ -236,13 +236,13 @@ impl Workload {
         }
         let share = draw(0, 99, 2);
         let (deletes, cas) = (u64::from(self.deletes.0), u64::from(self.cas.0));
-        let value = self.padded(format!("{client}.{number}.{place}"));
+        let value = self.padded(format!("{client}.{number}.{position}"));
         if share < deletes {
             Verb::Delete(name)
         } else if share < deletes + cas && draw(0, 7, 5) == 0 {
             Verb::Absent(name, value)
         } else if share < deletes + cas {
-            Verb::Cas(name, self.guess(choose, client, number, place), value)
+            Verb::Cas(name, self.guess(choose, client, number, position), value)
         } else {
             Verb::Put(name, value)
         }
@@ -250,9 +250,9 @@ impl Workload {
 
     /// A value that some client may have written shortly before. A compare-and-set that never matched would test
     /// nothing.
-    fn guess(&self, choose: Chooser, client: u8, number: u32, place: u64) -> Vec<u8> {
+    fn guess(&self, choose: Chooser, client: u8, number: u32, position: u64) -> Vec<u8> {
         let draw = |high, what: u64| {
-            choose.between(0, high, Stream::Operation, &[u64::from(client), u64::from(number), place, what])
+            choose.between(0, high, Stream::Operation, &[u64::from(client), u64::from(number), position, what])
         };
         let of = draw(u64::from(client) + 1, 3);
         let back = 1 + draw(3, 4);

@@ -3,7 +3,7 @@
 
 use super::{
     Condition, Expect, FORMAT, Line, Liveness, Scenario, Trigger, Who,
-    check::{self, Place},
+    check::{self, Location},
     event::{EventKind, MessageKind, present_name},
     fields::{Record, Value},
     line, order,
@@ -169,13 +169,13 @@ impl Reader {
             let problem = format!("this is not a scenario: its first directive must be \"ios-scenario {FORMAT}\"");
             return Err(ParseError { line: 1, problem });
         }
-        let line_of = |place: &Place| match place {
-            Place::Plan(line) => self.plan[*line],
-            Place::Override(line) => self.overrides[*line],
-            Place::Directive(name) => self.seen.iter().find(|(seen, _)| seen == name).map_or(1, |(_, line)| *line),
+        let line_of = |position: &Location| match position {
+            Location::Plan(line) => self.plan[*line],
+            Location::Override(line) => self.overrides[*line],
+            Location::Directive(name) => self.seen.iter().find(|(seen, _)| seen == name).map_or(1, |(_, line)| *line),
         };
         match check::problem(&self.scenario) {
-            Some((place, problem)) => Err(ParseError { line: line_of(&place), problem }),
+            Some((position, problem)) => Err(ParseError { line: line_of(&position), problem }),
             None => Ok(self.scenario),
         }
     }

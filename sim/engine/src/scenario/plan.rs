@@ -95,20 +95,20 @@ pub enum Override {
         index: Option<u64>,
         /// Selects the n-th message that matches all other fields, from 1; all of them if absent.
         nth: Option<u32>,
-        fate: MessageFate,
+        effect: Delivery,
     },
     /// `set sync NODE nth=K ...`: decides about a node's disk operation.
     Sync {
         node: NodeId,
         /// The number of the operation over the whole run, from 1, including restarts.
         nth: u32,
-        fate: SyncFate,
+        effect: SyncEffect,
     },
 }
 
-/// The fate of a message.
+/// The outcome of a message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum MessageFate {
+pub enum Delivery {
     /// It takes exactly this long, regardless of the order of its link.
     Delay(Span),
     Drop,
@@ -116,9 +116,9 @@ pub enum MessageFate {
     Duplicate(Span),
 }
 
-/// The fate of a disk operation.
+/// The outcome of a disk operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum SyncFate {
+pub enum SyncEffect {
     /// It takes exactly this long.
     Latency(Span),
     /// If the machine loses power before it is done, none of its writes reach the disk.

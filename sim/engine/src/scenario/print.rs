@@ -1,7 +1,7 @@
 //! Prints a scenario as text that [`super::parse`] accepts. Default values are left out.
 
 use super::{
-    Condition, End, Expect, FORMAT, Line, Liveness, MessageFate, Operation, Order, Override, Scenario, SyncFate,
+    Condition, Delivery, End, Expect, FORMAT, Line, Liveness, Operation, Order, Override, Scenario, SyncEffect,
     Trigger, Verb, Who,
     event::{EventKind, MessageKind},
     fields::Record,
@@ -160,8 +160,8 @@ impl fmt::Display for Operation {
         if self.mode != ReadMode::Leader {
             write!(f, "{} ", self.mode)?;
         }
-        for (place, verb) in self.verbs.iter().enumerate() {
-            write!(f, "{}{verb}", if place == 0 { "" } else { " ; " })?;
+        for (position, verb) in self.verbs.iter().enumerate() {
+            write!(f, "{}{verb}", if position == 0 { "" } else { " ; " })?;
         }
         Ok(())
     }
@@ -188,28 +188,28 @@ impl fmt::Display for Verb {
 impl fmt::Display for Override {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Override::Message { from, to, kind, view, index, nth, fate } => {
-                let name = match fate {
-                    MessageFate::Delay(_) => "delay",
-                    MessageFate::Drop => "drop",
-                    MessageFate::Duplicate(_) => "duplicate",
+            Override::Message { from, to, kind, view, index, nth, effect } => {
+                let name = match effect {
+                    Delivery::Delay(_) => "delay",
+                    Delivery::Drop => "drop",
+                    Delivery::Duplicate(_) => "duplicate",
                 };
                 write!(f, "set {name} {}>{} {}", any(*from), any(*to), any(*kind))?;
                 filter(f, "view", *view)?;
                 filter(f, "index", *index)?;
                 filter(f, "nth", *nth)?;
-                match fate {
-                    MessageFate::Delay(span) | MessageFate::Duplicate(span) => write!(f, " {span}"),
-                    MessageFate::Drop => Ok(()),
+                match effect {
+                    Delivery::Delay(span) | Delivery::Duplicate(span) => write!(f, " {span}"),
+                    Delivery::Drop => Ok(()),
                 }
             }
-            Override::Sync { node, nth, fate } => {
+            Override::Sync { node, nth, effect } => {
                 write!(f, "set sync {node} nth={nth} ")?;
-                match fate {
-                    SyncFate::Latency(span) => span.fmt(f),
-                    SyncFate::Lost => f.write_str("lost"),
-                    SyncFate::Kept => f.write_str("kept"),
-                    SyncFate::Torn => f.write_str("torn"),
+                match effect {
+                    SyncEffect::Latency(span) => span.fmt(f),
+                    SyncEffect::Lost => f.write_str("lost"),
+                    SyncEffect::Kept => f.write_str("kept"),
+                    SyncEffect::Torn => f.write_str("torn"),
                 }
             }
         }

@@ -87,7 +87,7 @@ liveness core=n1,n2,n3,n4 within=5s
 
 /// Directives that are too long for the text above.
 const CLUSTER: &str = "cluster nodes=5 quorum=fixed:2 window=1 index_exclusivity=on implicit_commit=on clients=3 \
-    told=2 session_ttl=500ms client_retry=100ms client_deadline=1s heartbeat=20ms \
+    known_members=2 session_ttl=500ms client_retry=100ms client_deadline=1s heartbeat=20ms \
     election_timeout=200ms max_batch=1 max_batch_bytes=512 batch_interval=1ms explicit_commit=on \
     thrifty=on delegate=2 participant=forward participant_read=on queue_max=4 reads_max=5 \
     segment_bytes=65535 segment_records=64 seal=eager seal_idle=7ms";
@@ -149,7 +149,7 @@ fn misspelt_words_are_refused_with_their_line_and_a_suggestion() {
     refused(
         "cluster application=none",
         "line 2: unknown key \"application\"; there are nodes, quorum, window, index_exclusivity, \
-         implicit_commit, clients, told, lease, session_ttl, history_bytes, spares, restored, upgrades, \
+         implicit_commit, clients, known_members, lease, session_ttl, history_bytes, spares, restored, upgrades, \
          client_retry, client_deadline, before_force, heartbeat, election_timeout, max_batch, max_batch_bytes, \
          batch_interval, explicit_commit, thrifty, delegate, participant, participant_read, queue_max, reads_max, \
          snapshot_interval, snapshot_growth, length, length_bytes, snapshot_block, segment_bytes, segment_records, \
@@ -245,8 +245,9 @@ fn contradictory_settings_are_refused_at_their_line() {
     refused("network drop=1000001", "line 2: drop=1000001 is above a million, and means per million");
     refused("clocks n0=1 n0=2", "line 2: the clock of n0 is set twice");
     refused(
-        "cluster history_bytes=200\nworkload ops=9 tellers=1",
-        "line 3: lockers and tellers need the whole history: set history_bytes to at least 268435456, or leave it out",
+        "cluster history_bytes=200\nworkload ops=9 bank_clients=1",
+        "line 3: lockers and bank clients need the whole history: \
+         set history_bytes to at least 268435456, or leave it out",
     );
     refused("workload ops=9 deletes=60% cas=60%", "line 2: deletes and cas are above 100% together");
     refused("\nat 1ms crash n3 power", "line 3: there is no n3: the cluster has 3 nodes, counted from n0");

@@ -42,7 +42,7 @@ impl Draft {
 
     /// The positions of lines that may be removed: all except the seed and the length of the run.
     pub(crate) fn lines(&self) -> Vec<usize> {
-        let may_go = |place: &usize| !["seed ", "run "].iter().any(|word| self.lines[*place].starts_with(word));
+        let may_go = |position: &usize| !["seed ", "run "].iter().any(|word| self.lines[*position].starts_with(word));
         (HEAD..self.lines.len()).filter(may_go).collect()
     }
 
@@ -51,11 +51,11 @@ impl Draft {
         let directives =
             ["cluster ", "network ", "client-network ", "order ", "disk ", "processor ", "clocks ", "workload "];
         let sets = |line: &String| directives.iter().any(|word| line.starts_with(word));
-        (0..self.lines.len()).filter(|place| sets(&self.lines[*place])).collect()
+        (0..self.lines.len()).filter(|position| sets(&self.lines[*position])).collect()
     }
 
     pub(crate) fn without_lines(&self, out: &[usize]) -> Self {
-        let kept = self.lines.iter().enumerate().filter(|(place, _)| !out.contains(place));
+        let kept = self.lines.iter().enumerate().filter(|(position, _)| !out.contains(position));
         Self { lines: kept.map(|(_, line)| line.clone()).collect() }
     }
 
@@ -63,8 +63,8 @@ impl Draft {
         self.lines[line].split(' ').collect()
     }
 
-    pub(crate) fn line(&self, place: usize) -> &str {
-        &self.lines[place]
+    pub(crate) fn line(&self, position: usize) -> &str {
+        &self.lines[position]
     }
 
     pub(super) fn count(&self) -> usize {
@@ -117,7 +117,7 @@ impl Draft {
     /// A copy without one member (`n`) or client (`c`). Later ones are renumbered, and lines and words about the
     /// removed one are dropped.
     pub(super) fn without_name(&self, kind: char, gone: u8) -> Self {
-        let lines = self.lines.iter().enumerate().filter_map(|(place, line)| match place {
+        let lines = self.lines.iter().enumerate().filter_map(|(position, line)| match position {
             0..HEAD => Some(line.clone()),
             _ => line_without(line, kind, gone),
         });

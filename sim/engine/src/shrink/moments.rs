@@ -13,8 +13,8 @@ const COUNTED: u32 = 3;
 
 /// Variants of a timed line of the plan that wait for an event shortly before that time instead, latest event first.
 /// Empty if the line already waits for something else, or starts an operation.
-pub(super) fn lines(scenario: &Scenario, place: usize, moments: &[Moment]) -> Vec<Line> {
-    let Line { condition: Condition::At(time), action } = &scenario.plan[place] else { return Vec::new() };
+pub(super) fn lines(scenario: &Scenario, position: usize, moments: &[Moment]) -> Vec<Line> {
+    let Line { condition: Condition::At(time), action } = &scenario.plan[position] else { return Vec::new() };
     if matches!(action, Action::Client { .. } | Action::Rot(_)) {
         return Vec::new();
     }

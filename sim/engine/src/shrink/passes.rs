@@ -79,8 +79,9 @@ impl Shrinker<'_> {
     /// Removes lines that never acted, because they explain nothing.
     fn drop_idle_lines(&mut self) {
         let Best { scenario, outcome, .. } = &self.best;
-        let idle =
-            |fired: &[bool]| fired.iter().enumerate().filter(|(_, fired)| !**fired).map(|(place, _)| place).collect();
+        let idle = |fired: &[bool]| {
+            fired.iter().enumerate().filter(|(_, fired)| !**fired).map(|(position, _)| position).collect()
+        };
         let (lines, overrides): (Vec<usize>, Vec<usize>) = (idle(&outcome.fired), idle(&outcome.used));
         let mut lean = scenario.clone();
         remove(&mut lean.plan, &lines);
@@ -223,15 +224,15 @@ impl Shrinker<'_> {
 
     /// Replaces times by protocol events, because times lose their meaning when the code changes.
     fn name_moments(&mut self) {
-        for place in 0..self.best.scenario.plan.len() {
-            if self.left == 0 || !matches!(self.best.scenario.plan[place].condition, Condition::At(_)) {
+        for position in 0..self.best.scenario.plan.len() {
+            if self.left == 0 || !matches!(self.best.scenario.plan[position].condition, Condition::At(_)) {
                 continue;
             }
             let moments = self.runner.moments(&self.best.scenario);
             self.left = self.left.saturating_sub(self.best.outcome.events + RUN_COST);
-            for line in moments::lines(&self.best.scenario, place, &moments) {
+            for line in moments::lines(&self.best.scenario, position, &moments) {
                 let mut scenario = self.best.scenario.clone();
-                scenario.plan[place] = line;
+                scenario.plan[position] = line;
                 if self.attempt(&Draft::of(&scenario)) {
                     break;
                 }
@@ -260,11 +261,11 @@ fn round_up(nanos: u64) -> u64 {
     millis.next_multiple_of(10u64.pow(millis.ilog10().saturating_sub(1))) * 1_000_000
 }
 
-fn remove<T>(items: &mut Vec<T>, places: &[usize]) {
-    let mut place = 0;
+fn remove<T>(items: &mut Vec<T>, positions: &[usize]) {
+    let mut position = 0;
     items.retain(|_| {
-        place += 1;
-        !places.contains(&(place - 1))
+        position += 1;
+        !positions.contains(&(position - 1))
     });
 }
 
@@ -288,8 +289,8 @@ pub(super) fn tiny(of: &Scenario, number: u64) -> Option<Draft> {
     if number % 2 == 1 && !live {
         scenario.cluster = Cluster { nodes, clients, quorum, ..of.cluster.clone() };
         if scenario.cluster.history_bytes < Cluster::default().history_bytes {
-            // Lockers and tellers need the whole history.
-            (scenario.workload.lockers, scenario.workload.tellers) = (0, 0);
+            // Lockers and bank clients need the whole history.
+            (scenario.workload.lockers, scenario.workload.bank_clients) = (0, 0);
         }
         if scenario.cluster.lease.is_some() {
             scenario.plan.retain(|line| !matches!(line.action, Action::Jump(_)));

@@ -116,7 +116,7 @@ impl Simulation {
 
     /// Tells a run in sentences, with the lines of the scenario that its failure needs.
     pub fn explain(&self, scenario: &Scenario) -> String {
-        story::tell(&mut self.world(), "this scenario", scenario).text
+        story::narrate(&mut self.world(), "this scenario", scenario).text
     }
 
     /// Draws a run as an HTML page: members and clients as lanes, with all messages, disk writes and faults.

@@ -134,26 +134,26 @@ fn an_exploration_is_complete_or_ends_with_the_shortest_steps() {
 fn answers_are_compared_with_the_model_in_the_order_of_the_log() {
     let subject = simulation(None).subject;
     // The client's number, its request, beginning and end, and the total that it got.
-    let judged = |calls: &[(u32, u8, u64, u64, u64)], executed: &[usize]| {
+    let checked = |calls: &[(u32, u8, u64, u64, u64)], executed: &[usize]| {
         let replies: Vec<[u8; 8]> = calls.iter().map(|call| call.4.to_le_bytes()).collect();
         let requests: Vec<[u8; 1]> = calls.iter().map(|call| [call.1]).collect();
-        let call = |place: usize| {
-            let (number, request, began, ended, _) = calls[place];
-            let (is_read, reply) = (request == b'?', Some(&replies[place][..]));
-            Call { client: 0, number, is_read, request: &requests[place], began, ended, reply, is_refused: false }
+        let call = |position: usize| {
+            let (number, request, began, ended, _) = calls[position];
+            let (is_read, reply) = (request == b'?', Some(&replies[position][..]));
+            Call { client: 0, number, is_read, request: &requests[position], began, ended, reply, is_refused: false }
         };
         let calls: Vec<Call> = (0..calls.len()).map(call).collect();
-        subject.judge(&calls, executed)
+        subject.check(&calls, executed)
     };
     let (one, two) = ((1, 1, 0, 3, 1), (2, 2, 1, 5, 3));
-    assert_eq!(judged(&[one, two], &[0, 1]), Ok(()));
-    assert!(judged(&[one, two], &[1, 0]).unwrap_err().contains("the model says"));
-    assert!(judged(&[one, two], &[0]).unwrap_err().contains("never took effect"));
-    assert!(judged(&[one, (2, 2, 4, 5, 2)], &[1, 0]).unwrap_err().contains("took effect after"));
+    assert_eq!(checked(&[one, two], &[0, 1]), Ok(()));
+    assert!(checked(&[one, two], &[1, 0]).unwrap_err().contains("the model says"));
+    assert!(checked(&[one, two], &[0]).unwrap_err().contains("never took effect"));
+    assert!(checked(&[one, (2, 2, 4, 5, 2)], &[1, 0]).unwrap_err().contains("took effect after"));
     // A read that is concurrent with the second write may see it or not, but a later read must not go back.
     let read = |number, began, ended, total| (number, b'?', began, ended, total);
     let late = (2, 2, 4, 20, 3);
-    assert_eq!(judged(&[one, late, read(3, 6, 7, 1), read(4, 8, 9, 3)], &[0, 1]), Ok(()));
-    assert!(judged(&[one, late, read(3, 6, 7, 3), read(4, 8, 9, 1)], &[0, 1]).unwrap_err().contains("no state"));
-    assert!(judged(&[one, late, read(3, 6, 7, 0)], &[0, 1]).unwrap_err().contains("no state"));
+    assert_eq!(checked(&[one, late, read(3, 6, 7, 1), read(4, 8, 9, 3)], &[0, 1]), Ok(()));
+    assert!(checked(&[one, late, read(3, 6, 7, 3), read(4, 8, 9, 1)], &[0, 1]).unwrap_err().contains("no state"));
+    assert!(checked(&[one, late, read(3, 6, 7, 0)], &[0, 1]).unwrap_err().contains("no state"));
 }

@@ -21,7 +21,7 @@ pub struct Story {
 }
 
 /// Runs a scenario and explains it. `name` identifies it in the text.
-pub fn tell(world: &mut World, name: &str, scenario: &Scenario) -> Story {
+pub fn narrate(world: &mut World, name: &str, scenario: &Scenario) -> Story {
     let (narrator, outcome) = world.listen(scenario, Narrator::new(scenario), Narrator::hear);
     let mut text = setting(name, scenario);
     text += &mattered(world, scenario, &outcome);

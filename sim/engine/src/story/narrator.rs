@@ -4,7 +4,7 @@ use super::{counted, moment};
 use crate::{
     scenario::{Action, End, Scenario, argument::Keyword},
     world::{
-        disk::Aftermath,
+        disk::CrashDamage,
         trace_event::{Loss, Reply, TraceEvent},
     },
 };
@@ -83,7 +83,7 @@ impl Narrator {
             return self.write_last_steps(&violation.text);
         }
         self.remember(time, event);
-        if let TraceEvent::Started { node, life: 1 } = event {
+        if let TraceEvent::Started { node, incarnation: 1 } = event {
             if self.started.is_empty() {
                 self.first_start = time;
             }
@@ -92,7 +92,7 @@ impl Narrator {
         }
         if let Some(sentence) = self.sentence(event) {
             self.write_summary();
-            self.say(time, &sentence);
+            self.write_sentence(time, &sentence);
         }
     }
 
@@ -134,7 +134,7 @@ impl Narrator {
         self.text
     }
 
-    fn say(&mut self, time: Time, sentence: &str) {
+    fn write_sentence(&mut self, time: Time, sentence: &str) {
         writeln!(self.text, "  {} {sentence}", moment(time)).expect("writing to a string cannot fail");
     }
 
@@ -142,7 +142,7 @@ impl Narrator {
     fn write_summary(&mut self) {
         if !self.started.is_empty() {
             let names: Vec<String> = std::mem::take(&mut self.started).iter().map(NodeId::to_string).collect();
-            self.say(
+            self.write_sentence(
                 self.first_start,
                 &format!("{} {}.", list(&names), if names.len() == 1 { "starts" } else { "start" }),
             );
@@ -253,12 +253,12 @@ impl Narrator {
 /// Describes a fault.
 fn fault(event: &TraceEvent) -> Option<String> {
     Some(match event {
-        TraceEvent::Started { node, life } => format!("{node} starts again (start number {life})."),
+        TraceEvent::Started { node, incarnation } => format!("{node} starts again (start number {incarnation})."),
         TraceEvent::Crashed { node, power: true } => format!("{node} loses power."),
         TraceEvent::Crashed { node, power: false } => {
             format!("{node}'s process dies; the data it has written stays readable.")
         }
-        TraceEvent::PowerLost { node, aftermath: Aftermath { lost, kept, torn, .. } } => {
+        TraceEvent::PowerLost { node, crash_damage: CrashDamage { lost, kept, torn, .. } } => {
             if lost + kept + torn == 0 {
                 return None;
             }

@@ -4,7 +4,7 @@ use super::*;
 use crate::oracle::Oracle;
 
 fn story(lines: &str) -> Story {
-    tell(&mut World::default(), "a test", &format!("ios-scenario 1\n{lines}\n").parse().unwrap())
+    narrate(&mut World::default(), "a test", &format!("ios-scenario 1\n{lines}\n").parse().unwrap())
 }
 
 fn says(story: &Story, sentences: &[&str]) {

@@ -1,10 +1,10 @@
 //! A replicated service other than the store, as the simulator sees it.
 
 mod any_service;
-mod judge;
+mod model_check;
 
 pub(crate) use any_service::AnyService;
-pub(crate) use judge::{Call, Model};
+pub(crate) use model_check::{Call, Model};
 
 use crate::choice::{Chooser, Stream};
 

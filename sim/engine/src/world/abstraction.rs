@@ -33,7 +33,7 @@ impl World {
             .map(|process| (process.id == event.node, position(process, ghost, &promises)))
             .partition(|(own, _)| *own);
         others.sort_unstable();
-        let step = mix(u64::from(event.kind.place()));
+        let step = mix(u64::from(event.kind.position()));
         let positions = own.into_iter().chain(others).map(|(_, position)| position);
         Some(positions.fold(step, |state, position| mix(state.rotate_left(5) ^ position)))
     }

@@ -41,13 +41,13 @@ const REPEATED: u64 = 16;
 /// For how many election timeouts a forwarded command waits behind bulk data, first for its index and then for its
 /// execution: twice `GRACE` of the core.
 const BEHIND_BULK: u64 = 32;
-/// The cluster is judged this many times in each election timeout.
-const JUDGED: u64 = 4;
+/// The cluster is checked this many times in each election timeout.
+const CHECKS_PER_TIMEOUT: u64 = 4;
 
 /// The disturbances of a run, and the requests that wait for an answer.
 #[derive(Debug, Default)]
 pub(super) struct Availability {
-    /// When the cluster is judged next.
+    /// When the cluster is checked next.
     next: Time,
     /// The large batches that members have received.
     large: BTreeSet<Digest>,
@@ -72,7 +72,7 @@ struct Service {
     transferred: Time,
     /// Requests without an answer.
     waiting: Vec<Waiting>,
-    /// Whether it has served a request since the cluster was last judged.
+    /// Whether it has served a request since the cluster was last checked.
     serves: bool,
     /// For each [`Kind`] of request: the refusals since the last one that was served.
     refusals: [Option<Refusals>; 2],
@@ -128,8 +128,8 @@ impl Availability {
     /// Something is wrong with the link until the given time.
     #[inline]
     pub(super) fn disturb_link(&mut self, from: NodeId, to: NodeId, until: Time) {
-        let place = usize::from(from.0) * self.nodes + usize::from(to.0);
-        self.disturbed[place] = self.disturbed[place].max(until);
+        let position = usize::from(from.0) * self.nodes + usize::from(to.0);
+        self.disturbed[position] = self.disturbed[position].max(until);
     }
 
     /// Something is wrong with the member until the given time.
@@ -222,8 +222,9 @@ impl World {
         let calm = |from: NodeId, to: NodeId| self.availability.is_calm(from, to, since);
         let mut core: NodeSet = self.processes.iter().map(|process| process.id).filter(|id| calm(*id, *id)).collect();
         loop {
-            let troubles = |id: &NodeId| core.iter().filter(|other| !calm(*id, *other) || !calm(*other, *id)).count();
-            let Some(worst) = core.iter().max_by_key(troubles).filter(|id| troubles(id) > 0) else { break };
+            let disturbances =
+                |id: &NodeId| core.iter().filter(|other| !calm(*id, *other) || !calm(*other, *id)).count();
+            let Some(worst) = core.iter().max_by_key(disturbances).filter(|id| disturbances(id) > 0) else { break };
             core = core.without(worst);
         }
         let quorums = self.latest_configuration().quorums();
@@ -271,8 +272,11 @@ impl World {
         let majority = configuration.members().len() / 2 + 1;
         let larger = configuration.quorums().smallest_phase2_quorum().saturating_sub(majority);
         let network = &self.scenario.network;
-        let echoes = if network.late > 0 { network.late_by.1 } else { Span::ZERO };
-        options.election_timeout.times((4 + larger as u64) * 2) + lease + self.repeats(configuration.window()) + echoes
+        let late_copies = if network.late > 0 { network.late_by.1 } else { Span::ZERO };
+        options.election_timeout.times((4 + larger as u64) * 2)
+            + lease
+            + self.repeats(configuration.window())
+            + late_copies
     }
 
     /// How long a leader takes to repeat so many proposals. If a link's queue drops some repetitions, these back off
@@ -305,24 +309,24 @@ impl World {
 
     // ---- Rules.
 
-    /// Judges the cluster, if it is time to.
+    /// Checks the cluster, if it is time to.
     #[inline]
-    pub(super) fn judge_availability(&mut self) {
+    pub(super) fn check_availability(&mut self) {
         if self.now() >= self.availability.next {
-            self.judge_service();
+            self.check_service();
         }
     }
 
-    fn judge_service(&mut self) {
+    fn check_service(&mut self) {
         let now = self.now();
-        self.availability.next = now + Span(self.scenario.cluster.options.election_timeout.0 / JUDGED);
+        self.availability.next = now + Span(self.scenario.cluster.options.election_timeout.0 / CHECKS_PER_TIMEOUT);
         let mut running = Vec::with_capacity(self.processes.len());
         for process in &self.processes {
             let status = process.node.as_ref().filter(|_| !process.paused).map(|node| node.status());
-            // Nobody is elected before the cluster is founded.
-            let is_founded = |status: &Status| status.view > View::ZERO && status.role != Role::Founding;
+            // Nobody is elected before the cluster is bootstrapped.
+            let is_bootstrapped = |status: &Status| status.view > View::ZERO && status.role != Role::Founding;
             let has_all = |status: &Status| !status.log_incomplete && status.unknown == 0 && !has_lost_state(status);
-            let is_well = status.as_ref().is_some_and(|status| is_founded(status) && has_all(status))
+            let is_well = status.as_ref().is_some_and(|status| is_bootstrapped(status) && has_all(status))
                 && process.impairment == Impairment::default()
                 && !process.clock.stands_still(now)
                 && !self.has_backlog();
@@ -332,11 +336,11 @@ impl World {
             running.extend(status);
         }
         self.see_epochs(now);
-        self.judge_leadership(now, &running);
-        self.judge_answers(now);
+        self.check_leadership(now, &running);
+        self.check_answers(now);
     }
 
-    fn judge_leadership(&mut self, now: Time, running: &[Status]) {
+    fn check_leadership(&mut self, now: Time, running: &[Status]) {
         let quorums = self.latest_configuration().quorums();
         let followers = |leader: &Status| -> NodeSet {
             let follows = |status: &&Status| (status.view, status.leader) == (leader.view, Some(leader.node));
@@ -371,7 +375,7 @@ impl World {
         }
     }
 
-    fn judge_answers(&mut self, now: Time) {
+    fn check_answers(&mut self, now: Time) {
         let soon = self.answer_bound();
         let later = soon + self.election_bound();
         let core = self.undisturbed_core(now - soon);
@@ -380,19 +384,19 @@ impl World {
         let behind_bulk = cluster.client_deadline + cluster.options.election_timeout.times(BEHIND_BULK);
         let is_overloaded = self.commits_one_by_one();
         let is_replaced = !self.undisturbed_core(now - later).is_empty();
-        for place in 0..self.processes.len() {
-            self.postpone_answers(place, now);
-            let id = self.processes[place].id;
-            let service = &mut self.availability.members[place];
-            if self.processes[place].leading.is_some() {
+        for position in 0..self.processes.len() {
+            self.postpone_answers(position, now);
+            let id = self.processes[position].id;
+            let service = &mut self.availability.members[position];
+            if self.processes[position].leading.is_some() {
                 service.led = now;
             }
-            let judged = service.waiting.iter().filter(|it| !is_overloaded || it.kind.is_none());
+            let checked = service.waiting.iter().filter(|it| !is_overloaded || it.kind.is_none());
             let since = |it: &Waiting| match it.kind {
                 Some(Kind::Command) => service.transferred.clamp(it.since, it.since + behind_bulk),
                 _ => it.since,
             };
-            let Some(oldest) = judged.min_by_key(|it| since(it)) else { continue };
+            let Some(oldest) = checked.min_by_key(|it| since(it)) else { continue };
             let waits_for = |bound| now.since(since(oldest)) > bound;
             let text = if now.since(since(oldest).max(service.led)) > soon {
                 format!("{id} does not lead, but has not answered a request for {soon}: {oldest:?}")
@@ -408,17 +412,17 @@ impl World {
     }
 
     /// Requests do not wait while their client or member is paused, nor on a connection that the client has given up.
-    fn postpone_answers(&mut self, place: usize, now: Time) {
-        let process = &self.processes[place];
+    fn postpone_answers(&mut self, position: usize, now: Time) {
+        let process = &self.processes[position];
         let is_still = process.paused || process.clock.stands_still(now);
-        let mut waiting = std::mem::take(&mut self.availability.members[place].waiting);
+        let mut waiting = std::mem::take(&mut self.availability.members[position].waiting);
         waiting.retain(|it| it.connection == OPERATOR || self.endpoint_of(it.connection).is_some());
         for it in &mut waiting {
             if is_still || it.connection != OPERATOR && self.clients[self.client_of(it.connection)].paused {
                 it.since = now;
             }
         }
-        self.availability.members[place].waiting = waiting;
+        self.availability.members[position].waiting = waiting;
     }
 
     fn client_of(&self, connection: ConnectionId) -> usize {
@@ -435,21 +439,22 @@ impl World {
 
     fn mark_service(&mut self, core: NodeSet, since: Time) {
         let served = self.availability.members.iter_mut().map(|service| std::mem::take(&mut service.serves));
-        let serves =
-            served.enumerate().fold(false, |any, (place, serves)| any | (serves && core.contains(NodeId(place as u8))));
+        let serves = served
+            .enumerate()
+            .fold(false, |any, (position, serves)| any | (serves && core.contains(NodeId(position as u8))));
         let is_disturbed = self.availability.disturbed.iter().any(|at| *at > since);
         sometimes!(self.outcome, ServedBesideFaults, serves && is_disturbed && self.phase == Phase::Safety);
     }
 
     /// The member answers a request.
-    pub(super) fn judge_answer(&mut self, id: NodeId, connection: ConnectionId, response: &ClientResponse) {
+    pub(super) fn check_answer(&mut self, id: NodeId, connection: ConnectionId, response: &ClientResponse) {
         let now = self.now();
         let (leader, _) = self.availability.office;
         let service = &mut self.availability.members[usize::from(id.0)];
         let is_answered = |it: &Waiting| (it.connection, it.key) == (connection, response.key());
         let is_final = !matches!(response, ClientResponse::Progress { .. });
-        let Some(place) = service.waiting.iter().position(is_answered).filter(|_| is_final) else { return };
-        let Some(kind) = service.waiting.remove(place).kind else { return };
+        let Some(position) = service.waiting.iter().position(is_answered).filter(|_| is_final) else { return };
+        let Some(kind) = service.waiting.remove(position).kind else { return };
         if let RequestKey::Write(..) = response.key() {
             // One answer serves all attempts of a write on a connection.
             service.waiting.retain(|it| !is_answered(it));
@@ -469,7 +474,7 @@ impl World {
                 }
                 row.last = now;
                 let first = row.first;
-                self.judge_refusals(id, kind, refusal, first);
+                self.check_refusals(id, kind, refusal, first);
             }
             ClientResponse::Refused { .. } => {}
             _ => (*refusals, service.serves) = (None, true),
@@ -477,7 +482,7 @@ impl World {
     }
 
     /// A member has refused all requests of a kind since `first`.
-    fn judge_refusals(&mut self, id: NodeId, kind: Kind, refusal: &Refusal, first: Time) {
+    fn check_refusals(&mut self, id: NodeId, kind: Kind, refusal: &Refusal, first: Time) {
         let (now, bound) = (self.now(), self.election_bound());
         if now.since(first) <= bound {
             return;

@@ -1,7 +1,7 @@
 //! Operators that copy a member's snapshot for a backup, block by block. Whatever happens to the member meanwhile, a
 //! complete copy is a state that can be restored.
 
-use super::{World, event_queue::Class, item::Item};
+use super::{World, event_queue::Class, scheduled::Scheduled};
 use crate::{coverage::Mark, oracle::Oracle};
 use iosdb_core::{
     ids::NodeId,
@@ -99,6 +99,6 @@ impl World {
 
     fn ask_later(&mut self, node: NodeId, pause: Span, request: ClientRequest) {
         let at = self.now() + pause;
-        self.queue.put(at, Class::Ready, Item::Backup { node, request: Box::new(request) });
+        self.queue.put(at, Class::Ready, Scheduled::Backup { node, request: Box::new(request) });
     }
 }

@@ -35,8 +35,9 @@ impl World {
             Choice::Snapshot(file) => {
                 let length =
                     self.processes[usize::from(id.0)].disk.durable_length(file).saturating_sub(SNAPSHOT_HEADER);
-                let place = self.choose.between(0, length.saturating_sub(1), Stream::Rot, &[u64::from(id.0), length]);
-                (None, file, (SNAPSHOT_HEADER + place, SNAPSHOT_ROT.min(length - place.min(length))))
+                let position =
+                    self.choose.between(0, length.saturating_sub(1), Stream::Rot, &[u64::from(id.0), length]);
+                (None, file, (SNAPSHOT_HEADER + position, SNAPSHOT_ROT.min(length - position.min(length))))
             }
         };
         let (offset, length) = if damage == Damage::Unreadable { sectors(offset, length) } else { (offset, length) };
@@ -69,14 +70,14 @@ impl World {
         let (choose, (offset, length)) = (self.choose, of);
         let disk = &mut self.processes[usize::from(id.0)].disk;
         let mut bytes = disk.durable(file, offset, length as usize);
-        let bits = |place: u64| choose.u64(Stream::Rot, &[u64::from(id.0), offset, length, place]);
+        let bits = |position: u64| choose.u64(Stream::Rot, &[u64::from(id.0), offset, length, position]);
         match damage {
             Damage::Bit => flip(&mut bytes, bits(0)),
             Damage::Zero => bytes.fill(0),
             Damage::Whole => {
-                for (place, word) in bytes.chunks_mut(8).enumerate() {
+                for (position, word) in bytes.chunks_mut(8).enumerate() {
                     // Never all zeros, because that is a separate kind of damage.
-                    let noise = (bits(place as u64 + 1) | 1).to_le_bytes();
+                    let noise = (bits(position as u64 + 1) | 1).to_le_bytes();
                     word.copy_from_slice(&noise[..word.len()]);
                 }
             }

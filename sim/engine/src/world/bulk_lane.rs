@@ -4,7 +4,7 @@
 //! lost, because TCP repeats them: they wait while their link is cut or their receiver does not read. A new connection
 //! has a new outbox, and everything in the old one is lost.
 
-use super::{World, event_queue::Class, item::Item, network::MessageKey, resources::message_bytes};
+use super::{World, event_queue::Class, network::MessageKey, resources::message_bytes, scheduled::Scheduled};
 use iosdb_core::{
     ids::NodeId,
     interface::Input,
@@ -100,7 +100,7 @@ impl World {
     fn send_signal(&mut self, leaves: Time, signal: Signal) {
         let (from, to) = signal.link();
         let at = leaves + self.network.notice(from.0, to.0, leaves.0);
-        self.queue.put(at, Class::Ready, Item::Signal(signal));
+        self.queue.put(at, Class::Ready, Scheduled::Signal(signal));
     }
 
     /// A piece or an echo arrives.
@@ -114,7 +114,7 @@ impl World {
         if is_cut || process.paused || !process.runs() {
             let again = now + self.scenario.cluster.options.heartbeat;
             self.availability.disturb_link(signal.lane.0, signal.lane.1, again);
-            self.queue.put(again, Class::Ready, Item::Signal(signal));
+            self.queue.put(again, Class::Ready, Scheduled::Signal(signal));
             return;
         }
         let is_transferring = match signal.kind {

@@ -1,10 +1,10 @@
 //! A simulated client: the real client state machine, its connections and its pending operations.
 
 use super::{
+    bank::BankClient,
     claims::Recipes,
     event_queue::Handle,
-    item::{Item, Life},
-    tellers::Teller,
+    scheduled::{IncarnationNumber, Scheduled},
     watches::SimWatch,
 };
 use crate::scenario::{Operation, Verb};
@@ -27,11 +27,11 @@ pub struct SimClient {
     /// The state machine of the current process.
     pub machine: Client,
     /// The number of processes it has had.
-    pub life: Life,
+    pub incarnation: IncarnationNumber,
     /// Whether it takes no input for now.
     pub paused: bool,
     /// Items that wait for the end of a pause.
-    pub held: Vec<Item>,
+    pub held: Vec<Scheduled>,
     /// The member at each endpoint.
     pub members: Vec<NodeId>,
     /// The connection state of each endpoint.
@@ -51,7 +51,7 @@ pub struct SimClient {
     /// The number of watches begun, over all incarnations.
     pub watches_begun: u64,
     pub recipes: Recipes,
-    pub teller: Teller,
+    pub bank_client: BankClient,
 }
 
 /// The state of a client's connection to one endpoint.
@@ -84,11 +84,11 @@ impl Call {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Connection {
     /// The client and its incarnation.
-    pub client: (u8, Life),
+    pub client: (u8, IncarnationNumber),
     /// The client's endpoint.
     pub endpoint: usize,
     /// The member and its incarnation.
-    pub node: (NodeId, Life),
+    pub node: (NodeId, IncarnationNumber),
     /// Whether the member's end is known to be dead, so that the client has been or will be notified.
     pub broken: bool,
     /// Whether the member has closed the connection, so that nothing more is received on it.

@@ -2,21 +2,21 @@
 //! break, and the history of operations is recorded.
 //!
 //! A connection is a stream to one incarnation of one member. Requests sent before the client closed it still arrive,
-//! ahead of the news that it is closed. Responses to a closed connection are dropped. A dead process resets its
+//! ahead of the notice that it is closed. Responses to a closed connection are dropped. A dead process resets its
 //! connections; a machine without power is silent until it runs again.
 
 use super::{
     Phase, World,
+    bank::BankClient,
     claims::Recipes,
     client::{Call, Connection, Origin, Record, SimClient, asked, encode, past},
     driver::request_key,
     event_queue::Class,
-    item::{Item, Life},
     network::MessageKey,
     process::HELD_MAX,
     resources::request_bytes,
+    scheduled::{IncarnationNumber, Scheduled},
     subject::past_of_subject,
-    tellers::Teller,
     trace_event::{Loss, MessageId, TraceEvent},
 };
 use crate::{
@@ -55,7 +55,7 @@ impl World {
             self.clients.push(SimClient {
                 name,
                 machine,
-                life: 1,
+                incarnation: 1,
                 paused: false,
                 held: Vec::new(),
                 calls: vec![Call::default(); members.len()],
@@ -68,7 +68,7 @@ impl World {
                 watches: BTreeMap::new(),
                 watches_begun: 0,
                 recipes: Recipes::default(),
-                teller: Teller::default(),
+                bank_client: BankClient::default(),
             });
             self.begin_watches(name);
             self.begin_claims(name);
@@ -81,12 +81,12 @@ impl World {
     }
 
     /// A new client and the members it initially knows. Each client lists them starting from a different one.
-    fn new_client(&self, name: u8, life: Life) -> (Client, Vec<NodeId>) {
+    fn new_client(&self, name: u8, incarnation: IncarnationNumber) -> (Client, Vec<NodeId>) {
         let Cluster { client_retry: try_timeout, before_force, .. } = self.scenario.cluster;
         let options = ClientOptions { try_timeout, suggest_election_after: before_force, ..ClientOptions::default() };
-        let seed = self.choose.u64(Stream::Endpoint, &[u64::from(name), u64::from(life)]);
+        let seed = self.choose.u64(Stream::Endpoint, &[u64::from(name), u64::from(incarnation)]);
         let Cluster { nodes, known_members, .. } = self.scenario.cluster;
-        let ring = (0..nodes).map(|place| NodeId((place + name) % nodes));
+        let ring = (0..nodes).map(|position| NodeId((position + name) % nodes));
         let ring = ring.filter(|node| !self.processes[usize::from(node.0)].is_spare);
         let core = self.budget.core();
         let known = |node: &NodeId| known_members >= nodes || core == NodeSet::EMPTY || core.contains(*node);
@@ -104,59 +104,61 @@ impl World {
         }
         client.generated += 1;
         let pause = self.scenario.workload.think(self.choose, name, client.generated);
-        let item = Item::Begin { client: name, number: client.generated };
+        let item = Scheduled::Begin { client: name, number: client.generated };
         let at = self.now() + pause;
         self.queue.put(at, Class::Ready, item);
     }
 
     /// Processes an item that concerns a client or a connection.
-    pub(super) fn process_client_item(&mut self, item: Item) {
+    pub(super) fn process_client_item(&mut self, item: Scheduled) {
         match item {
-            Item::Request { connection, .. }
-            | Item::HungUp { connection, .. }
-            | Item::Unreadable { connection, by_client: false } => self.arrive(connection, item),
-            Item::Flow { connection } => self.report_flow(connection),
-            Item::Connect { client, endpoint, attempt, node } => {
+            Scheduled::Request { connection, .. }
+            | Scheduled::HungUp { connection, .. }
+            | Scheduled::Unreadable { connection, by_client: false } => self.arrive(connection, item),
+            Scheduled::Flow { connection } => self.report_flow(connection),
+            Scheduled::Connect { client, endpoint, attempt, node } => {
                 self.accept_connection(client, endpoint, attempt, node)
             }
-            Item::Response { connection, .. } | Item::Unreadable { connection, by_client: true } => {
+            Scheduled::Response { connection, .. } | Scheduled::Unreadable { connection, by_client: true } => {
                 let (client, node) = self.ends(connection);
                 self.network.arrived(node, client);
                 self.hand_to_client(client - self.scenario.cluster.nodes, item);
             }
-            Item::Broken { connection } => {
+            Scheduled::Broken { connection } => {
                 let client = self.connections[connection.0 as usize].client.0;
                 self.hand_to_client(client, item);
             }
-            Item::ConnectAnswered { client, .. } | Item::ClientTimer { client } => self.hand_to_client(client.0, item),
-            Item::Begin { client, .. } => self.hand_to_client(client, item),
-            Item::Watch { client: (name, life), .. }
-            | Item::Claim { client: (name, life), .. }
-            | Item::Transfer { client: (name, life) }
-                if self.clients[usize::from(name)].life == life =>
+            Scheduled::ConnectAnswered { client, .. } | Scheduled::ClientTimer { client } => {
+                self.hand_to_client(client.0, item)
+            }
+            Scheduled::Begin { client, .. } => self.hand_to_client(client, item),
+            Scheduled::Watch { client: (name, incarnation), .. }
+            | Scheduled::Claim { client: (name, incarnation), .. }
+            | Scheduled::Transfer { client: (name, incarnation) }
+                if self.clients[usize::from(name)].incarnation == incarnation =>
             {
                 self.hand_to_client(name, item);
             }
             // The client's process has ended.
-            Item::Watch { .. } | Item::Claim { .. } | Item::Transfer { .. } => {}
+            Scheduled::Watch { .. } | Scheduled::Claim { .. } | Scheduled::Transfer { .. } => {}
             other => unreachable!("{other:?} concerns no client"),
         }
     }
 
-    /// A request, or the news that the client closed the connection, reaches the member's machine.
-    fn arrive(&mut self, connection: ConnectionId, item: Item) {
+    /// A request, or the notice that the client closed the connection, reaches the member's machine.
+    fn arrive(&mut self, connection: ConnectionId, item: Scheduled) {
         let (client, from) = self.ends(connection);
-        let (node, life) = self.connections[connection.0 as usize].node;
+        let (node, incarnation) = self.connections[connection.0 as usize].node;
         self.network.arrived(client, from);
         let process = &self.processes[usize::from(node.0)];
-        if process.runs() && process.life == life {
+        if process.runs() && process.incarnation == incarnation {
             if self.connections[connection.0 as usize].closed {
                 if self.listener.is_some() {
                     self.trace_loss(&item, Loss::Gone);
                 }
                 return;
             }
-            if matches!(item, Item::Unreadable { .. }) && !process.paused {
+            if matches!(item, Scheduled::Unreadable { .. }) && !process.paused {
                 self.connections[connection.0 as usize].closed = true;
                 let delay = self.network.notice(node.0, client, connection.0);
                 self.break_connection(connection, delay);
@@ -177,14 +179,14 @@ impl World {
 
     /// Tells a member whether a client accepts responses (backpressure). The news may come late, but it always comes.
     fn report_flow(&mut self, connection: ConnectionId) {
-        let Connection { client, node: (node, life), .. } = self.connections[connection.0 as usize];
+        let Connection { client, node: (node, incarnation), .. } = self.connections[connection.0 as usize];
         let open = !self.clients[usize::from(client.0)].paused;
         let process = &mut self.processes[usize::from(node.0)];
-        if process.life != life {
+        if process.incarnation != incarnation {
             return;
         }
         if process.paused {
-            process.held.push(Item::Flow { connection });
+            process.held.push(Scheduled::Flow { connection });
         } else {
             if !open && process.node.is_some() {
                 self.outcome.counters.count(Counter::ClientsFull);
@@ -200,14 +202,14 @@ impl World {
             if let Some(connection) = call.connection
                 && self.choose.chance(500_000, Stream::Flow, &[connection.0])
             {
-                self.queue.put(now, Class::Ready, Item::Flow { connection });
+                self.queue.put(now, Class::Ready, Scheduled::Flow { connection });
             }
         }
     }
 
     /// A client opens a connection. A running member accepts it, a running machine without a member refuses it, and
     /// anything else leads to silence.
-    fn accept_connection(&mut self, client: (u8, Life), endpoint: usize, attempt: u32, node: NodeId) {
+    fn accept_connection(&mut self, client: (u8, IncarnationNumber), endpoint: usize, attempt: u32, node: NodeId) {
         let end = self.scenario.cluster.nodes + client.0;
         if self.listener.is_some() {
             self.trace(TraceEvent::Called { client: client.0, node });
@@ -219,19 +221,19 @@ impl World {
             // The client's machine repeats the attempt, as TCP does, until the client gives it up.
             let caller = &self.clients[usize::from(client.0)];
             let is_current = |call: &Call| call.calling && call.attempt == attempt;
-            if caller.life == client.1 && caller.calls.get(endpoint).is_some_and(is_current) {
+            if caller.incarnation == client.1 && caller.calls.get(endpoint).is_some_and(is_current) {
                 let at = self.now() + CONNECT_AGAIN;
-                self.queue.put(at, Class::Ready, Item::Connect { client, endpoint, attempt, node });
+                self.queue.put(at, Class::Ready, Scheduled::Connect { client, endpoint, attempt, node });
             }
             return;
         }
         let connection = process.runs().then_some(ConnectionId(self.connections.len() as u64));
         if connection.is_some() {
-            let node = (node, process.life);
+            let node = (node, process.incarnation);
             self.connections.push(Connection { client, endpoint, node, broken: false, closed: false });
         }
         let at = self.now() + self.network.notice(node.0, end, u64::from(attempt));
-        self.queue.put(at, Class::Ready, Item::ConnectAnswered { client, endpoint, attempt, connection });
+        self.queue.put(at, Class::Ready, Scheduled::ConnectAnswered { client, endpoint, attempt, connection });
     }
 
     /// The endpoint numbers of a connection in the network: first the client's, then the member's.
@@ -248,25 +250,25 @@ impl World {
         let known = &mut self.connections[connection.0 as usize];
         if !mem::replace(&mut known.broken, true) {
             let at = self.now() + delay;
-            self.queue.put(at, Class::Ready, Item::Broken { connection });
+            self.queue.put(at, Class::Ready, Scheduled::Broken { connection });
         }
     }
 
     /// Breaks all connections to an incarnation that has ended. Clients learn it if the machine can still send.
-    pub(super) fn break_connections(&mut self, node: (NodeId, Life)) {
-        for place in 0..self.connections.len() {
-            let known = self.connections[place];
+    pub(super) fn break_connections(&mut self, node: (NodeId, IncarnationNumber)) {
+        for position in 0..self.connections.len() {
+            let known = self.connections[position];
             if known.node == node && !known.broken {
                 let end = self.scenario.cluster.nodes + known.client.0;
                 if !self.network.is_blocked(node.0.0, end) {
-                    let delay = self.network.notice(node.0.0, end, place as u64);
-                    self.break_connection(ConnectionId(place as u64), delay);
+                    let delay = self.network.notice(node.0.0, end, position as u64);
+                    self.break_connection(ConnectionId(position as u64), delay);
                 }
             }
         }
     }
 
-    fn hand_to_client(&mut self, name: u8, item: Item) {
+    fn hand_to_client(&mut self, name: u8, item: Scheduled) {
         if self.listener.is_some() {
             self.trace_client_arrival(name, &item);
         }
@@ -278,25 +280,25 @@ impl World {
             return;
         }
         let input = match item {
-            Item::Begin { client, number } => return self.begin_generated(client, number),
-            Item::ClientTimer { .. } => ClientInput::Wake,
-            Item::Claim { step, .. } => {
+            Scheduled::Begin { client, number } => return self.begin_generated(client, number),
+            Scheduled::ClientTimer { .. } => ClientInput::Wake,
+            Scheduled::Claim { step, .. } => {
                 let inputs = self.step_claim(name, *step);
                 return inputs.into_iter().for_each(|input| self.feed_client(name, input));
             }
-            Item::Watch { step, .. } => match self.watch_input(name, step) {
+            Scheduled::Watch { step, .. } => match self.watch_input(name, step) {
                 Some(input) => input,
                 None => return,
             },
-            Item::Transfer { .. } => match self.transfer(name) {
+            Scheduled::Transfer { .. } => match self.transfer(name) {
                 Some(input) => input,
                 None => return,
             },
-            Item::Response { connection, response, .. } => match self.endpoint_of(connection) {
+            Scheduled::Response { connection, response, .. } => match self.endpoint_of(connection) {
                 Some(endpoint) => ClientInput::Received { endpoint, response },
                 None => return,
             },
-            Item::Unreadable { connection, .. } => match self.endpoint_of(connection) {
+            Scheduled::Unreadable { connection, .. } => match self.endpoint_of(connection) {
                 Some(endpoint) => {
                     self.clients[usize::from(name)].calls[endpoint.0].connection = None;
                     self.hang_up(connection);
@@ -304,7 +306,7 @@ impl World {
                 }
                 None => return,
             },
-            Item::Broken { connection } => match self.endpoint_of(connection) {
+            Scheduled::Broken { connection } => match self.endpoint_of(connection) {
                 Some(endpoint) => {
                     self.clients[usize::from(name)].calls[endpoint.0].connection = None;
                     ClientInput::Disconnected { endpoint }
@@ -312,8 +314,8 @@ impl World {
                 // The news may have overtaken the answer to the client's call. Then the first request gets a reset.
                 None => return self.connections[connection.0 as usize].broken = false,
             },
-            Item::ConnectAnswered { client: (_, life), endpoint, attempt, connection } => {
-                let call = Some(&mut client.calls[endpoint]).filter(|_| client.life == life);
+            Scheduled::ConnectAnswered { client: (_, incarnation), endpoint, attempt, connection } => {
+                let call = Some(&mut client.calls[endpoint]).filter(|_| client.incarnation == incarnation);
                 match call.and_then(|call| call.answered(endpoint, attempt, connection)) {
                     Some(input) => {
                         if self.listener.is_some() {
@@ -334,7 +336,8 @@ impl World {
     pub(super) fn endpoint_of(&self, connection: ConnectionId) -> Option<EndpointId> {
         let known = self.connections[connection.0 as usize];
         let client = &self.clients[usize::from(known.client.0)];
-        let present = client.life == known.client.1 && client.calls[known.endpoint].connection == Some(connection);
+        let present =
+            client.incarnation == known.client.1 && client.calls[known.endpoint].connection == Some(connection);
         present.then_some(EndpointId(known.endpoint))
     }
 
@@ -362,10 +365,10 @@ impl World {
                 call.attempt += 1;
                 (call.calling, call.connection) = (true, None);
                 let attempt = call.attempt;
-                let (client, node) = ((name, client.life), client.members[endpoint.0]);
+                let (client, node) = ((name, client.incarnation), client.members[endpoint.0]);
                 let delay = self.network.notice(self.scenario.cluster.nodes + name, node.0, u64::from(attempt));
                 let at = self.now() + delay;
-                self.queue.put(at, Class::Ready, Item::Connect { client, endpoint: endpoint.0, attempt, node });
+                self.queue.put(at, Class::Ready, Scheduled::Connect { client, endpoint: endpoint.0, attempt, node });
             }
             ClientOutput::Disconnect { endpoint } => {
                 let call = &mut client.calls[endpoint.0];
@@ -398,7 +401,7 @@ impl World {
                 }
                 self.count_client_note(&note);
                 if let ClientNote::GaveUpSession { .. } = note {
-                    self.judge_loss(|| format!("the session of c{name}"));
+                    self.check_loss(|| format!("the session of c{name}"));
                 }
             }
             ClientOutput::Closed => {}
@@ -409,15 +412,15 @@ impl World {
         if let ClientRequest { body: Body::Write { session, sequence, payload, .. }, .. } = &request {
             let client = self.connections[connection.0 as usize].client.0;
             let mut pending = self.clients[usize::from(client)].pending.iter();
-            let same = |place: &&usize| self.records[**place].request.as_ptr() == payload.as_ptr();
-            if let Some(place) = pending.find(same) {
-                self.records[*place].key = Some((*session, *sequence));
+            let same = |position: &&usize| self.records[**position].request.as_ptr() == payload.as_ptr();
+            if let Some(position) = pending.find(same) {
+                self.records[*position].key = Some((*session, *sequence));
             }
         }
         let Some(request) = self.encoded(request) else { return };
         let key = request_key(&request);
         let text = if self.listener.is_some() { request.to_string() } else { String::new() };
-        self.send_on(connection, key, text, |message_id| Item::Request { connection, message_id, request });
+        self.send_on(connection, key, text, |message_id| Scheduled::Request { connection, message_id, request });
     }
 
     /// The client closes a connection. The member learns it after everything that was sent before.
@@ -425,7 +428,7 @@ impl World {
         let subject = Subject { kind: MessageKind::Request, view: None, index: None };
         let key = MessageKey { subject, number: u64::MAX - connection.0 };
         let text = if self.listener.is_some() { "HungUp".to_string() } else { String::new() };
-        self.send_on(connection, key, text, |message_id| Item::HungUp { connection, message_id });
+        self.send_on(connection, key, text, |message_id| Scheduled::HungUp { connection, message_id });
     }
 
     /// Sends an item on a connection. `text` describes it in the trace.
@@ -434,20 +437,20 @@ impl World {
         connection: ConnectionId,
         key: MessageKey,
         text: String,
-        item: impl FnOnce(MessageId) -> Item,
+        item: impl FnOnce(MessageId) -> Scheduled,
     ) {
         let link = self.ends(connection);
         let subject = key.subject;
         let message_id = self.next_message_id();
         let mut item = item(message_id);
-        let bytes = if let Item::Request { request, .. } = &item { request_bytes(request) } else { 0 };
-        self.judge_request(bytes);
+        let bytes = if let Scheduled::Request { request, .. } = &item { request_bytes(request) } else { 0 };
+        self.check_request(bytes);
         let leaves = self.departure(link, || bytes);
         let mut arrivals = self.launch(leaves, link, key);
         match (&item, arrivals.damage) {
-            (Item::Request { request, .. }, Some(bits)) => {
+            (Scheduled::Request { request, .. }, Some(bits)) => {
                 self.refuse_damaged(request, bits);
-                item = Item::Unreadable { connection, by_client: false };
+                item = Scheduled::Unreadable { connection, by_client: false };
             }
             // The end of a stream has no bytes that could be damaged.
             _ => arrivals.damage = None,
@@ -526,9 +529,9 @@ impl World {
         let now = self.now();
         let client = &mut self.clients[usize::from(name)];
         let records = &mut self.records;
-        let place = client.pending.iter().position(|place| u64::from(records[*place].number) == operation.0);
-        let Some(place) = place.map(|place| client.pending.swap_remove(place)) else { return };
-        let record = &mut records[place];
+        let position = client.pending.iter().position(|position| u64::from(records[*position].number) == operation.0);
+        let Some(position) = position.map(|position| client.pending.swap_remove(position)) else { return };
+        let record = &mut records[position];
         self.outcome.counters.count(match &outcome {
             Outcome::Done { .. } => Counter::Answered,
             Outcome::NotDone { why: WhyNotDone::Refused(Refusal::Invalid(_) | Refusal::TooLarge { .. }) } => {
@@ -550,7 +553,7 @@ impl World {
         }
         let (number, origin) = (record.number, record.origin);
         let past = match &self.subject {
-            None => past(&self.history.operations()[place].request, &outcome),
+            None => past(&self.history.operations()[position].request, &outcome),
             Some(_) => Some(past_of_subject(&outcome)),
         };
         let past = past.map(|outcome| self.past.without_others(outcome));
@@ -562,14 +565,14 @@ impl World {
                 if let history::Outcome::Done { answers, .. } = &outcome {
                     answers.iter().for_each(|answer| self.outcome.marks.saw(answer));
                 }
-                self.history.end(now.0, place, outcome);
+                self.history.end(now.0, position, outcome);
             }
             None => {
                 let text = format!("c{name} was given a reply that is none of the store's: {outcome:?}");
                 self.report_violation(Oracle::Linearizability, text);
             }
         }
-        self.see_end(place, done);
+        self.see_end(position, done);
         self.fold(u64::from(number) << 8 | u64::from(name));
         self.after_operation(name, number, origin, done);
     }
@@ -578,7 +581,7 @@ impl World {
     fn after_operation(&mut self, name: u8, number: u32, origin: Origin, done: bool) {
         let now = self.now();
         for line in self.plan.ended(name, number) {
-            self.queue.put(now, Class::Ready, Item::Line { line, it: None });
+            self.queue.put(now, Class::Ready, Scheduled::Line { line, it: None });
         }
         match origin {
             Origin::Plan | Origin::Load | Origin::Probe => {}
@@ -589,20 +592,20 @@ impl World {
 
     /// A client's process dies and a new one replaces it.
     pub(super) fn crash_client(&mut self, name: u8) {
-        let life = self.clients[usize::from(name)].life + 1;
-        let (machine, members) = self.new_client(name, life);
+        let incarnation = self.clients[usize::from(name)].incarnation + 1;
+        let (machine, members) = self.new_client(name, incarnation);
         let client = &mut self.clients[usize::from(name)];
         client.calls.resize(client.calls.len().max(members.len()), Call::default());
-        (client.life, client.machine, client.members, client.paused) = (life, machine, members, false);
+        (client.incarnation, client.machine, client.members, client.paused) = (incarnation, machine, members, false);
         client.watches.clear();
         self.end_claims(name);
         let client = &mut self.clients[usize::from(name)];
-        client.held.retain(|item| matches!(item, Item::Begin { .. }));
+        client.held.retain(|item| matches!(item, Scheduled::Begin { .. }));
         let begin = mem::take(&mut client.held);
         let pending = mem::take(&mut client.pending);
         self.disconnect_client(name, false);
-        for place in pending {
-            let Record { number, origin, .. } = self.records[place];
+        for position in pending {
+            let Record { number, origin, .. } = self.records[position];
             self.outcome.counters.count(Counter::OutcomeUnknown);
             if self.listener.is_some() {
                 let (outcome, why) = (history::Outcome::Unknown, Some("the client crashed".to_string()));
@@ -645,13 +648,13 @@ impl World {
             Some((handle, _)) => drop(self.queue.cancel(handle)),
             None => {}
         }
-        let item = Item::ClientTimer { client: (name, client.life) };
+        let item = Scheduled::ClientTimer { client: (name, client.incarnation) };
         client.timer = Some((self.queue.put(at, Class::Ready, item), at));
     }
 
     /// Whether a client's timer fired early, because the deadline has moved, or fired for a client that is dead or
     /// paused. Reschedules it if needed.
-    pub(super) fn client_timer_is_early(&mut self, (name, _): (u8, Life)) -> bool {
+    pub(super) fn client_timer_is_early(&mut self, (name, _): (u8, IncarnationNumber)) -> bool {
         let now = self.now();
         let client = &mut self.clients[usize::from(name)];
         client.timer = None;

@@ -1,23 +1,23 @@
 //! Items that wait at the end of clogged links.
 
-use super::{World, event_queue::Class, item::Item};
+use super::{World, event_queue::Class, scheduled::Scheduled};
 use crate::outcome::Counter;
 
 impl World {
     /// Whether an item has to wait because its link is clogged.
-    pub(super) fn is_stuck(&self, item: &Item) -> bool {
+    pub(super) fn is_stuck(&self, item: &Scheduled) -> bool {
         self.network.is_clogged_somewhere()
             && self.link_of(item).is_some_and(|(from, to)| self.network.is_clogged(from, to))
     }
 
     /// The link on which an item travels. News that a link is up or down does not travel on one.
-    fn link_of(&self, item: &Item) -> Option<(u8, u8)> {
+    fn link_of(&self, item: &Scheduled) -> Option<(u8, u8)> {
         match item {
-            Item::Deliver { from, to, .. } => Some((from.0, to.0)),
-            Item::Request { connection, .. }
-            | Item::HungUp { connection, .. }
-            | Item::Unreadable { connection, by_client: false } => Some(self.ends(*connection)),
-            Item::Response { connection, .. } | Item::Unreadable { connection, by_client: true } => {
+            Scheduled::Deliver { from, to, .. } => Some((from.0, to.0)),
+            Scheduled::Request { connection, .. }
+            | Scheduled::HungUp { connection, .. }
+            | Scheduled::Unreadable { connection, by_client: false } => Some(self.ends(*connection)),
+            Scheduled::Response { connection, .. } | Scheduled::Unreadable { connection, by_client: true } => {
                 let (client, node) = self.ends(*connection);
                 Some((node, client))
             }
@@ -26,7 +26,7 @@ impl World {
     }
 
     /// Queues an item at the end of its clogged link. The bound on messages under way limits the queue.
-    pub(super) fn hold_up(&mut self, item: Item) {
+    pub(super) fn hold_up(&mut self, item: Scheduled) {
         let link = self.link_of(&item).expect("a stuck message belongs to a link");
         self.outcome.counters.count(Counter::MessagesStuck);
         self.disturb_receiver(&item);
@@ -36,8 +36,8 @@ impl World {
         self.stuck.push((link, item));
     }
 
-    fn disturb_receiver(&mut self, item: &Item) {
-        if let Item::Deliver { from, to, .. } = item {
+    fn disturb_receiver(&mut self, item: &Scheduled) {
+        if let Scheduled::Deliver { from, to, .. } = item {
             self.availability.disturb_link(*from, *to, self.queue.now());
         }
     }

@@ -65,7 +65,7 @@ impl World {
         }
     }
 
-    /// A member is about to be told to hand over its leadership.
+    /// A member is about to be asked to hand over its leadership.
     pub(super) fn mark_transfer_command(&mut self, id: NodeId, to: Option<NodeId>) {
         let Process { leading: Some(_), node: Some(node), .. } = &self.processes[usize::from(id.0)] else { return };
         let status = node.status();

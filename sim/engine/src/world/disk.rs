@@ -3,7 +3,7 @@
 //! ```text
 //!  submit          in flight, one after the other for each file; the first of each file is *running*
 //!    complete      its writes, and all earlier writes to the same file, are durable
-//!    fail          its writes stay readable, no later sync writes them, a power loss decides their fate
+//!    fail          its writes stay readable, no later sync writes them, a power loss decides their outcome
 //!    process crash writes made so far stay readable and *unsynced*; the others were never made
 //!    power loss    each unsynced write is lost, kept or torn independently, in any order
 //! ```
@@ -39,7 +39,7 @@ pub const SECTOR: u64 = 512;
 
 /// The effect of a power loss on one unsynced write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Fate {
+pub enum Persistence {
     /// Nothing of it reached the disk.
     Lost,
     /// All of it reached the disk.
@@ -50,7 +50,7 @@ pub enum Fate {
 
 /// Counts the effects of a crash, for the report.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Aftermath {
+pub struct CrashDamage {
     /// Writes of which nothing reached the disk.
     pub lost: u64,
     /// Writes that reached the disk although their sync was never reported.
@@ -63,13 +63,13 @@ pub struct Aftermath {
     pub reordered: bool,
 }
 
-/// Identifies one thing whose fate a crash decides.
+/// Identifies one thing whose outcome a crash decides.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Doubt {
+pub struct UnsyncedWrite {
     /// The number of the operation, counted over the whole run from 1.
     pub nth: u32,
     /// The incarnation of the node that submitted it.
-    pub life: u32,
+    pub incarnation: u32,
     pub file: FileId,
     /// The offset in the file; `u64::MAX` stands for its directory entry.
     pub offset: u64,
@@ -80,7 +80,7 @@ pub struct Doubt {
 struct Flight {
     op: OpId,
     nth: u32,
-    life: u32,
+    incarnation: u32,
     action: DiskAction,
     takes: Span,
 }
@@ -150,7 +150,7 @@ impl SimDisk {
     /// Performs `action` at once and durably. Used to format a data directory before the run.
     pub fn apply_now(&mut self, action: DiskAction) {
         self.operations += 1;
-        self.perform(&Flight { op: OpId(0), nth: self.operations, life: 0, action, takes: Span::ZERO });
+        self.perform(&Flight { op: OpId(0), nth: self.operations, incarnation: 0, action, takes: Span::ZERO });
     }
 
     /// The number that the next operation gets.
@@ -170,10 +170,10 @@ impl SimDisk {
 
     /// Submits an operation that takes `takes` once it runs. Returns whether it runs at once; otherwise it waits for
     /// another operation on the same file.
-    pub fn submit(&mut self, op: OpId, life: u32, action: DiskAction, takes: Span) -> bool {
+    pub fn submit(&mut self, op: OpId, incarnation: u32, action: DiskAction, takes: Span) -> bool {
         self.operations += 1;
         let runs = !self.flights.iter().any(|flight| flight.action.file() == action.file());
-        self.flights.push(Flight { op, nth: self.operations, life, action, takes });
+        self.flights.push(Flight { op, nth: self.operations, incarnation, action, takes });
         runs
     }
 
@@ -200,35 +200,35 @@ impl SimDisk {
 
     /// The process dies. `progress` decides how many writes of each running operation were made. Waiting operations are
     /// forgotten.
-    pub fn crash_process(&mut self, mut progress: impl FnMut(Doubt, usize) -> usize) {
+    pub fn crash_process(&mut self, mut progress: impl FnMut(UnsyncedWrite, usize) -> usize) {
         let flights = std::mem::take(&mut self.flights);
-        for (place, flight) in flights.iter().enumerate() {
+        for (position, flight) in flights.iter().enumerate() {
             let file = flight.action.file();
-            if flights[..place].iter().any(|earlier| earlier.action.file() == file) {
+            if flights[..position].iter().any(|earlier| earlier.action.file() == file) {
                 continue;
             }
             let steps = flight.steps();
-            let doubt = Doubt { nth: flight.nth, life: flight.life, file, offset: u64::MAX };
-            let made = progress(doubt, steps).min(steps);
+            let unsynced = UnsyncedWrite { nth: flight.nth, incarnation: flight.incarnation, file, offset: u64::MAX };
+            let made = progress(unsynced, steps).min(steps);
             if made > 0 {
                 self.write_through(flight, made);
             }
         }
     }
 
-    /// The machine loses power. Running operations count as fully written and unsynced; then `fate` decides about every
-    /// unsynced write and directory entry. A lying disk first goes back to its state at the beginning of the lie.
-    pub fn crash_power(&mut self, mut fate: impl FnMut(Doubt) -> Fate) -> Aftermath {
+    /// The machine loses power. Running operations count as fully written and unsynced; then `effect` decides about
+    /// every unsynced write and directory entry. A lying disk first goes back to its state at the beginning of the lie.
+    pub fn crash_power(&mut self, mut effect: impl FnMut(UnsyncedWrite) -> Persistence) -> CrashDamage {
         self.crash_process(|_, steps| steps);
         if let Some(files) = self.truth.take() {
             self.files = files;
         }
-        let mut aftermath = Aftermath::default();
+        let mut crash_damage = CrashDamage::default();
         for file in &mut self.files {
-            file.settle(&mut fate, &mut aftermath);
+            file.settle(&mut effect, &mut crash_damage);
         }
         self.files.retain(|file| file.entry == Entry::Durable);
-        aftermath
+        crash_damage
     }
 
     /// Durable bytes of a file, to choose damage from. Shorter than `length` at the end of the file.
@@ -263,11 +263,11 @@ impl SimDisk {
     pub fn hide(&mut self, id: FileId, offset: u64, length: u64) -> bool {
         let Some(file) = self.find(id) else { return false };
         let end = (offset + length).min(file.size);
-        let news = offset < end && !file.latent.contains(&(offset, end));
-        if news {
+        let is_new = offset < end && !file.latent.contains(&(offset, end));
+        if is_new {
             file.latent.push((offset, end));
         }
-        news
+        is_new
     }
 
     /// Whether an operation needs free space: a larger file, or, with `names`, a new directory entry.
@@ -288,13 +288,13 @@ impl SimDisk {
     pub fn cut_short(
         &mut self,
         op: OpId,
-        progress: impl FnOnce(Doubt, usize) -> usize,
+        progress: impl FnOnce(UnsyncedWrite, usize) -> usize,
     ) -> (DiskAction, Option<(OpId, Span)>) {
         let flight = self.land(op);
         let (file, steps) = (flight.action.file(), flight.steps());
-        let doubt = Doubt { nth: flight.nth, life: flight.life, file, offset: u64::MAX };
+        let unsynced = UnsyncedWrite { nth: flight.nth, incarnation: flight.incarnation, file, offset: u64::MAX };
         // The last step is the one that found no space.
-        let made = progress(doubt, steps.saturating_sub(1));
+        let made = progress(unsynced, steps.saturating_sub(1));
         if made > 0 {
             self.write_through(&flight, made);
         }
@@ -303,11 +303,12 @@ impl SimDisk {
     }
 
     fn land(&mut self, op: OpId) -> Flight {
-        let place = self.flights.iter().position(|flight| flight.op == op).expect("a completion of what was submitted");
-        let flight = self.flights.remove(place);
+        let position =
+            self.flights.iter().position(|flight| flight.op == op).expect("a completion of what was submitted");
+        let flight = self.flights.remove(position);
         let file = flight.action.file();
         assert!(
-            !self.flights[..place].iter().any(|earlier| earlier.action.file() == file),
+            !self.flights[..position].iter().any(|earlier| earlier.action.file() == file),
             "operations on one file end in the order they began"
         );
         flight
@@ -350,29 +351,29 @@ impl SimDisk {
 
     /// Performs the first `made` steps of an operation in the page cache only.
     fn write_through(&mut self, flight: &Flight, made: usize) {
-        let (nth, life) = (flight.nth, flight.life);
+        let (nth, incarnation) = (flight.nth, flight.incarnation);
         match &flight.action {
             DiskAction::Create { file, size, head } => {
-                let file = self.put_file(*file, *size, Entry::Fresh { nth, life });
+                let file = self.put_file(*file, *size, Entry::Fresh { nth, incarnation });
                 if made > 1 {
-                    file.unsynced.push(Unsynced { nth, life, offset: 0, bytes: head.clone(), dropped: false });
+                    file.unsynced.push(Unsynced { nth, incarnation, offset: 0, bytes: head.clone(), dropped: false });
                 }
             }
             DiskAction::Reuse { file, old, head } => {
-                let file = self.put_again(*file, *old, Entry::Fresh { nth, life });
+                let file = self.put_again(*file, *old, Entry::Fresh { nth, incarnation });
                 if made > 1 {
-                    file.unsynced.push(Unsynced { nth, life, offset: 0, bytes: head.clone(), dropped: false });
+                    file.unsynced.push(Unsynced { nth, incarnation, offset: 0, bytes: head.clone(), dropped: false });
                 }
-                self.remove_unsynced(*old, (nth, life));
+                self.remove_unsynced(*old, (nth, incarnation));
             }
             DiskAction::Write { file, writes } => {
                 let Some(file) = self.find(*file) else { return };
                 for (offset, bytes) in writes.iter().take(made) {
-                    let write = Unsynced { nth, life, offset: *offset, bytes: bytes.clone(), dropped: false };
+                    let write = Unsynced { nth, incarnation, offset: *offset, bytes: bytes.clone(), dropped: false };
                     file.unsynced.push(write);
                 }
             }
-            DiskAction::Remove { file } => self.remove_unsynced(*file, (nth, life)),
+            DiskAction::Remove { file } => self.remove_unsynced(*file, (nth, incarnation)),
             DiskAction::Read { .. } => {}
         }
     }
@@ -397,16 +398,16 @@ impl SimDisk {
 
     fn put(&mut self, file: File) -> &mut File {
         self.take_file(file.id);
-        let place = self.files.partition_point(|other| other.id < file.id);
-        self.files.insert(place, file);
-        &mut self.files[place]
+        let position = self.files.partition_point(|other| other.id < file.id);
+        self.files.insert(position, file);
+        &mut self.files[position]
     }
 
     /// Removes a file in the page cache.
-    fn remove_unsynced(&mut self, id: FileId, (nth, life): (u32, u32)) {
+    fn remove_unsynced(&mut self, id: FileId, (nth, incarnation): (u32, u32)) {
         let Some(file) = self.find(id) else { return };
         match file.entry {
-            Entry::Durable | Entry::Gone { .. } => file.entry = Entry::Gone { nth, life },
+            Entry::Durable | Entry::Gone { .. } => file.entry = Entry::Gone { nth, incarnation },
             Entry::Fresh { .. } => self.take_file(id),
         }
     }

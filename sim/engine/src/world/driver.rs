@@ -7,20 +7,20 @@
 use super::{
     Moment, World, callers,
     client_driver::OPERATOR,
-    disk::Doubt,
+    disk::UnsyncedWrite,
     event_queue::Class,
-    item::{Item, Life},
     network::{Arrivals, MessageKey},
     plan::ProtocolEvent,
     process::HELD_MAX,
     resources::{message_bytes, response_bytes},
+    scheduled::{IncarnationNumber, Scheduled},
     trace_event::TraceEvent,
 };
 use crate::{
     choice::Stream,
     oracle::Oracle,
     outcome::Counter,
-    scenario::{EventKind, MessageKind, Override, SyncFate, event::Subject},
+    scenario::{EventKind, MessageKind, Override, SyncEffect, event::Subject},
 };
 use iosdb_core::{
     batch::LARGE,
@@ -40,7 +40,7 @@ const BLOCKED_PAUSE: Span = Span::millis(20);
 
 impl World {
     /// Processes one item. This is the only place where events are counted.
-    pub(super) fn process_item(&mut self, item: Item) {
+    pub(super) fn process_item(&mut self, item: Scheduled) {
         if self.is_stale(&item) {
             return;
         }
@@ -51,62 +51,62 @@ impl World {
             return self.hold_up(item);
         }
         match item {
-            Item::Deliver { from, to, .. } => {
+            Scheduled::Deliver { from, to, .. } => {
                 self.network.arrived(from.0, to.0);
                 self.read(from.0, to, item);
             }
-            Item::Signal(signal) => self.take_signal(signal),
-            Item::Processed { node } => self.processed(node.0),
-            Item::Link { node, .. } => self.hand_in(node.0, item),
-            Item::Turn { node } | Item::Timer { node } => {
+            Scheduled::Signal(signal) => self.take_signal(signal),
+            Scheduled::Processed { node } => self.processed(node.0),
+            Scheduled::Link { node, .. } => self.hand_in(node.0, item),
+            Scheduled::Turn { node } | Scheduled::Timer { node } => {
                 if self.listener.is_some() {
-                    self.trace(TraceEvent::Woken { node, turn: matches!(item, Item::Turn { .. }) });
+                    self.trace(TraceEvent::Woken { node, turn: matches!(item, Scheduled::Turn { .. }) });
                 }
                 self.hand_in(node, item);
             }
-            Item::DiskDone { node, op } => self.disk_done(node, op),
-            Item::DiskTold { node, .. } | Item::DiskBlocked { node, .. } => self.hand_in(node.0, item),
-            Item::Line { line, it } => self.act(line, it),
-            Item::Backup { node, request } => self.ask_for_backup(node, *request),
-            Item::Start { node, life } => self.start_again(node, life),
-            Item::Fault { occurrence, begins } => self.switch_fault(occurrence, begins),
-            Item::Request { .. }
-            | Item::HungUp { .. }
-            | Item::Flow { .. }
-            | Item::Unreadable { .. }
-            | Item::Response { .. }
-            | Item::Connect { .. }
-            | Item::ConnectAnswered { .. }
-            | Item::Broken { .. }
-            | Item::ClientTimer { .. }
-            | Item::Begin { .. }
-            | Item::Watch { .. }
-            | Item::Claim { .. }
-            | Item::Transfer { .. } => self.process_client_item(item),
-            Item::Fresh { client } => self.begin_fresh(client),
+            Scheduled::DiskDone { node, op } => self.disk_done(node, op),
+            Scheduled::DiskReported { node, .. } | Scheduled::DiskBlocked { node, .. } => self.hand_in(node.0, item),
+            Scheduled::Line { line, it } => self.act(line, it),
+            Scheduled::Backup { node, request } => self.ask_for_backup(node, *request),
+            Scheduled::Start { node, incarnation } => self.start_again(node, incarnation),
+            Scheduled::Fault { occurrence, begins } => self.switch_fault(occurrence, begins),
+            Scheduled::Request { .. }
+            | Scheduled::HungUp { .. }
+            | Scheduled::Flow { .. }
+            | Scheduled::Unreadable { .. }
+            | Scheduled::Response { .. }
+            | Scheduled::Connect { .. }
+            | Scheduled::ConnectAnswered { .. }
+            | Scheduled::Broken { .. }
+            | Scheduled::ClientTimer { .. }
+            | Scheduled::Begin { .. }
+            | Scheduled::Watch { .. }
+            | Scheduled::Claim { .. }
+            | Scheduled::Transfer { .. } => self.process_client_item(item),
+            Scheduled::Fresh { client } => self.begin_fresh(client),
         }
     }
 
     /// Whether an item is addressed to an earlier incarnation, or is a timer whose deadline has moved. Such items are
     /// no events.
-    fn is_stale(&mut self, item: &Item) -> bool {
-        let alive = |world: &World, (node, life): (NodeId, Life)| {
+    fn is_stale(&mut self, item: &Scheduled) -> bool {
+        let alive = |world: &World, (node, incarnation): (NodeId, IncarnationNumber)| {
             let process = &world.processes[usize::from(node.0)];
-            process.runs() && process.life == life
+            process.runs() && process.incarnation == incarnation
         };
         match item {
-            Item::DiskDone { node, .. }
-            | Item::DiskTold { node, .. }
-            | Item::DiskBlocked { node, .. }
-            | Item::Processed { node } => !alive(self, *node),
-            Item::Link { node, peer, up } => !alive(self, *node) || (*up && !alive(self, *peer)),
-            Item::Turn { node } => {
+            Scheduled::DiskDone { node, .. }
+            | Scheduled::DiskReported { node, .. }
+            | Scheduled::DiskBlocked { node, .. }
+            | Scheduled::Processed { node } => !alive(self, *node),
+            Scheduled::Link { node, peer, up } => !alive(self, *node) || (*up && !alive(self, *peer)),
+            Scheduled::Turn { node } => {
                 let process = &mut self.processes[usize::from(node.0)];
                 process.turn = None;
                 process.paused || !matches!(process.due, Some((_, Timer::Turn)))
             }
-            Item::Timer { node } => self.timer_is_early(*node),
-            Item::ClientTimer { client } => self.client_timer_is_early(*client),
+            Scheduled::Timer { node } => self.timer_is_early(*node),
+            Scheduled::ClientTimer { client } => self.client_timer_is_early(*client),
             _ => false,
         }
     }
@@ -127,7 +127,7 @@ impl World {
     }
 
     /// Passes an input to a member, or queues it if the member is paused. It is dropped if the member is down.
-    pub(super) fn hand_in(&mut self, to: NodeId, item: Item) {
+    pub(super) fn hand_in(&mut self, to: NodeId, item: Scheduled) {
         if self.listener.is_some() {
             self.trace_arrival(to, &item);
         }
@@ -141,11 +141,11 @@ impl World {
             }
             return;
         }
-        if let Item::Link { node, peer, up } = item {
+        if let Scheduled::Link { node, peer, up } = item {
             return self.link(node.0, peer, up);
         }
         let received = match &item {
-            Item::Deliver { from, message, .. } => {
+            Scheduled::Deliver { from, message, .. } => {
                 if message_bytes(message) >= LARGE as u64 {
                     self.availability.see_bulk(message);
                     if self.resources.are_finite {
@@ -154,14 +154,14 @@ impl World {
                 }
                 Some((Subject::of(message), Some(*from)))
             }
-            Item::Request { connection, request, .. } => {
+            Scheduled::Request { connection, request, .. } => {
                 let connection = *connection;
                 self.outcome.marks.saw_request(request);
                 self.check(|ghost| ghost.asked(to, connection, request));
                 self.availability.asked(to, connection, request, self.queue.now());
                 Some((request_key(request).subject, None))
             }
-            Item::HungUp { connection, .. } | Item::Unreadable { connection, .. } => {
+            Scheduled::HungUp { connection, .. } | Scheduled::Unreadable { connection, .. } => {
                 self.availability.closed(to, *connection);
                 None
             }
@@ -187,13 +187,13 @@ impl World {
     }
 
     /// A link goes up or down. If a peer comes up with a new incarnation, the link to the old one goes down first.
-    fn link(&mut self, node: NodeId, (peer, life): (NodeId, Life), up: bool) {
+    fn link(&mut self, node: NodeId, (peer, incarnation): (NodeId, IncarnationNumber), up: bool) {
         let known = &mut self.processes[usize::from(node.0)].links[usize::from(peer.0)];
         let before = *known;
-        if up && before == Some(life) || !up && before != Some(life) {
+        if up && before == Some(incarnation) || !up && before != Some(incarnation) {
             return;
         }
-        *known = up.then_some(life);
+        *known = up.then_some(incarnation);
         self.reset_lane(node, peer);
         if self.listener.is_some() {
             self.trace(TraceEvent::Link { node, peer, up });
@@ -211,7 +211,7 @@ impl World {
         let time_of_day = self.scenario.cluster.restored.then(|| self.time_of_day(id));
         let process = &mut self.processes[usize::from(id.0)];
         let Some(node) = &mut process.node else { return self.outputs = outputs };
-        let life = process.life;
+        let incarnation = process.incarnation;
         let local = process.clock.read(now);
         if let Some(time_of_day) = time_of_day.filter(|_| node.origin().is_waiting()) {
             node.step(local, time_of_day, &mut outputs);
@@ -230,7 +230,7 @@ impl World {
                 break;
             }
             left -= 1;
-            goes_on = self.perform(id, life, output) && self.is_alive(id, life);
+            goes_on = self.perform(id, incarnation, output) && self.is_alive(id, incarnation);
         }
         if left > 0 {
             self.outcome.counters.count(Counter::CrashesMidStep);
@@ -240,14 +240,14 @@ impl World {
         }
         outputs.clear();
         self.outputs = outputs;
-        if self.is_alive(id, life) {
+        if self.is_alive(id, incarnation) {
             self.schedule(id);
         }
     }
 
-    fn is_alive(&self, id: NodeId, life: Life) -> bool {
+    fn is_alive(&self, id: NodeId, incarnation: IncarnationNumber) -> bool {
         let process = &self.processes[usize::from(id.0)];
-        process.runs() && process.life == life
+        process.runs() && process.incarnation == incarnation
     }
 
     /// Triggers the lines that wait for this event. Returns whether the node has survived them. Inlined because in
@@ -267,20 +267,20 @@ impl World {
             self.moments.push(Moment { time, number, event: *event, state });
         }
         let process = &self.processes[usize::from(event.node.0)];
-        let life = process.life;
+        let incarnation = process.incarnation;
         for (line, trigger) in self.plan.trigger(event, process.leading.is_some(), before) {
             if trigger.delay == Span::ZERO {
                 self.act(line, Some(event.node));
             } else {
                 let at = self.now() + trigger.delay;
-                self.queue.put(at, Class::Ready, Item::Line { line, it: Some(event.node) });
+                self.queue.put(at, Class::Ready, Scheduled::Line { line, it: Some(event.node) });
             }
         }
-        self.is_alive(event.node, life)
+        self.is_alive(event.node, incarnation)
     }
 
     /// Performs one output. Returns false if the node has stopped.
-    pub(super) fn perform(&mut self, id: NodeId, life: Life, output: Output) -> bool {
+    pub(super) fn perform(&mut self, id: NodeId, incarnation: IncarnationNumber, output: Output) -> bool {
         let plain = |kind| ProtocolEvent { kind, node: id, view: None, index: None, peer: None };
         let broadcast = matches!(output, Output::Send { .. });
         if !broadcast && !self.trigger(&plain(EventKind::Outputs), true) {
@@ -298,7 +298,7 @@ impl World {
                 }
                 return self.broadcast(id, to.iter(), message);
             }
-            Output::Reply { connection, response } => self.reply(id, life, connection, response),
+            Output::Reply { connection, response } => self.reply(id, incarnation, connection, response),
             Output::Close { connection, why: CloseReason::Stopping } => {
                 self.break_connection(connection, Span::ZERO);
                 true
@@ -306,7 +306,7 @@ impl World {
             Output::Disk { op, action } => {
                 let writes = plain(EventKind::Writes);
                 self.trigger(&writes, true) && {
-                    self.submit(id, life, op, action);
+                    self.submit(id, incarnation, op, action);
                     self.trigger(&writes, false)
                 }
             }
@@ -350,7 +350,7 @@ impl World {
     }
 
     fn transmit(&mut self, from: NodeId, to: NodeId, key: MessageKey, message: PeerMessage) {
-        self.judge_traffic(from, to, &message);
+        self.check_traffic(from, to, &message);
         if self.resources.are_finite && message.is_bulk() {
             return self.send_bulk(from, to, key, message);
         }
@@ -384,19 +384,25 @@ impl World {
         let Some(first) = times.next() else { return };
         for again in times {
             let message = message.clone();
-            self.queue.put(again, Class::Ready, Item::Deliver { from, to, message_id, message });
+            self.queue.put(again, Class::Ready, Scheduled::Deliver { from, to, message_id, message });
         }
-        self.queue.put(first, Class::Ready, Item::Deliver { from, to, message_id, message });
+        self.queue.put(first, Class::Ready, Scheduled::Deliver { from, to, message_id, message });
     }
 
-    /// Decides the fate of a message that leaves its send buffer at the given time, unless it did not fit in.
+    /// Decides the outcome of a message that leaves its send buffer at the given time, unless it did not fit in.
     #[inline]
     pub(super) fn launch(&mut self, leaves: Option<Time>, link: (u8, u8), key: MessageKey) -> Arrivals {
         let (counters, used) = (&mut self.outcome.counters, &mut self.outcome.used);
         leaves.map_or(Arrivals::FULL, |leaves| self.network.send(leaves, link, key, counters, used))
     }
 
-    fn reply(&mut self, id: NodeId, life: Life, connection: ConnectionId, response: ClientResponse) -> bool {
+    fn reply(
+        &mut self,
+        id: NodeId,
+        incarnation: IncarnationNumber,
+        connection: ConnectionId,
+        response: ClientResponse,
+    ) -> bool {
         let subject = Subject { kind: MessageKind::Response, view: None, index: None };
         let sends =
             ProtocolEvent { kind: EventKind::Sends(subject.kind), node: id, view: None, index: None, peer: None };
@@ -406,13 +412,14 @@ impl World {
         let now = self.now();
         self.check(|ghost| ghost.replied(now, id, connection, &response));
         self.mark_answer(&response);
-        self.judge_answer(id, connection, &response);
+        self.check_answer(id, connection, &response);
         if connection == OPERATOR {
             self.see_operator_answer(id, &response);
         }
         let Some(response) = self.encoded(response) else { return false };
-        let place = connection.0 as usize;
-        let known = self.connections.get(place).filter(|known| known.node == (id, life) && !known.closed).copied();
+        let position = connection.0 as usize;
+        let known =
+            self.connections.get(position).filter(|known| known.node == (id, incarnation) && !known.closed).copied();
         if let Some(known) = known {
             let client = self.scenario.cluster.nodes + known.client.0;
             let key = MessageKey { subject, number: connection.0 };
@@ -427,9 +434,9 @@ impl World {
                 let item = match arrivals.damage {
                     Some(bits) => {
                         self.refuse_damaged(&response, bits);
-                        Item::Unreadable { connection, by_client: true }
+                        Scheduled::Unreadable { connection, by_client: true }
                     }
-                    None => Item::Response { connection, message_id, response },
+                    None => Scheduled::Response { connection, message_id, response },
                 };
                 self.queue.put(time, Class::Ready, item);
             }
@@ -438,50 +445,51 @@ impl World {
     }
 
     /// Submits a disk operation.
-    fn submit(&mut self, id: NodeId, life: Life, op: OpId, action: DiskAction) {
+    fn submit(&mut self, id: NodeId, incarnation: IncarnationNumber, op: OpId, action: DiskAction) {
         let node = u64::from(id.0);
         let nth = self.processes[usize::from(id.0)].disk.next_operation();
         let disk = &self.scenario.disk;
-        let words = [node, u64::from(life), op.0];
+        let words = [node, u64::from(incarnation), op.0];
         let mut takes = self.choose.span(disk.latency, Stream::DiskLatency, &words);
         takes = takes + self.processes[usize::from(id.0)].impairment.slow_disk;
         if !self.is_healed(id) {
             if self.choose.chance(disk.slow, Stream::DiskSlow, &words) {
-                takes = takes + self.choose.span(disk.slow_by, Stream::DiskSlow, &[node, u64::from(life), op.0, 1]);
+                takes =
+                    takes + self.choose.span(disk.slow_by, Stream::DiskSlow, &[node, u64::from(incarnation), op.0, 1]);
                 self.outcome.counters.count(Counter::DiskSlow);
             }
-            if let Some(SyncFate::Latency(exactly)) = self.sync_override(id, nth) {
+            if let Some(SyncEffect::Latency(exactly)) = self.sync_override(id, nth) {
                 takes = exactly;
             }
         }
         self.see_latency(id, takes);
         if self.listener.is_some() {
-            self.trace_write(id, life, op, &action);
+            self.trace_write(id, incarnation, op, &action);
         }
-        let runs = self.processes[usize::from(id.0)].disk.submit(op, life, action, takes);
+        let runs = self.processes[usize::from(id.0)].disk.submit(op, incarnation, action, takes);
         if runs {
             self.run_on_disk(id, op, takes);
         }
     }
 
     /// The scenario's override for a node's `nth` disk operation, if there is one.
-    pub(super) fn sync_override(&mut self, id: NodeId, nth: u32) -> Option<SyncFate> {
-        let said = |over: &Override| match over {
-            Override::Sync { node, nth: this, fate } if *node == id && *this == nth => Some(*fate),
+    pub(super) fn sync_override(&mut self, id: NodeId, nth: u32) -> Option<SyncEffect> {
+        let overridden = |over: &Override| match over {
+            Override::Sync { node, nth: this, effect } if *node == id && *this == nth => Some(*effect),
             _ => None,
         };
-        let place = self.scenario.overrides.iter().position(|over| said(over).is_some())?;
-        self.outcome.used[place] = true;
-        said(&self.scenario.overrides[place])
+        let position = self.scenario.overrides.iter().position(|over| overridden(over).is_some())?;
+        self.outcome.used[position] = true;
+        overridden(&self.scenario.overrides[position])
     }
 
     /// A disk operation ends. Its writes are durable whether or not the node lives to learn it.
-    fn disk_done(&mut self, (id, life): (NodeId, Life), op: OpId) {
+    fn disk_done(&mut self, (id, incarnation): (NodeId, IncarnationNumber), op: OpId) {
         let (now, choose) = (self.now(), self.choose);
-        let names = choose.chance(500_000, Stream::Names, &[u64::from(id.0), u64::from(life), op.0]);
+        let names = choose.chance(500_000, Stream::Names, &[u64::from(id.0), u64::from(incarnation), op.0]);
         let process = &mut self.processes[usize::from(id.0)];
         if process.impairment.blocked && !process.disk.is_read(op) {
-            self.queue.put(now + BLOCKED_PAUSE, Class::Ready, Item::DiskDone { node: (id, life), op });
+            self.queue.put(now + BLOCKED_PAUSE, Class::Ready, Scheduled::DiskDone { node: (id, incarnation), op });
             return;
         }
         let (action, next, error) = if let Some(back) = process.impairment.failing.take() {
@@ -493,8 +501,8 @@ impl World {
             self.outcome.counters.count(Counter::DiskErrors);
             (action, next, Some(DiskError::Io))
         } else if process.impairment.full && process.disk.wants_room(op, names) {
-            let (action, next) = process.disk.cut_short(op, |doubt, steps| {
-                choose.between(0, steps as u64, Stream::Tear, &Self::doubt_words(id, doubt)) as usize
+            let (action, next) = process.disk.cut_short(op, |unsynced, steps| {
+                choose.between(0, steps as u64, Stream::Tear, &Self::unsynced_words(id, unsynced)) as usize
             });
             // The member asks for room again after a pause, although there may be some sooner.
             self.availability.disturb(id, now + ROOM_PAUSE);
@@ -509,8 +517,8 @@ impl World {
         if self.listener.is_some() {
             let node = id;
             self.trace(match error {
-                Some(error) => TraceEvent::SyncFailed { node, life, op, error },
-                None => TraceEvent::Synced { node, life, op },
+                Some(error) => TraceEvent::SyncFailed { node, incarnation, op, error },
+                None => TraceEvent::Synced { node, incarnation, op },
             });
         }
         let mut repairs = false;
@@ -529,11 +537,11 @@ impl World {
         if !self.trigger(&syncs, true) {
             return;
         }
-        self.hand_in(id, Item::DiskTold { node: (id, life), op, result });
-        if repairs && self.is_alive(id, life) {
+        self.hand_in(id, Scheduled::DiskReported { node: (id, incarnation), op, result });
+        if repairs && self.is_alive(id, incarnation) {
             self.see_repair(id);
         }
-        if self.is_alive(id, life) {
+        if self.is_alive(id, incarnation) {
             self.trigger(&syncs, false);
         }
     }
@@ -578,7 +586,7 @@ impl World {
         let Some((deadline, timer)) = process.due else { return };
         if timer == Timer::Turn {
             if process.turn.is_none() {
-                process.turn = Some(self.queue.put(now, Class::Turn, Item::Turn { node: id }));
+                process.turn = Some(self.queue.put(now, Class::Turn, Scheduled::Turn { node: id }));
             }
             return;
         }
@@ -588,7 +596,7 @@ impl World {
             Some((handle, _)) => drop(self.queue.cancel(handle)),
             None => {}
         }
-        process.timer = Some((self.queue.put(at, Class::Ready, Item::Timer { node: id }), at));
+        process.timer = Some((self.queue.put(at, Class::Ready, Scheduled::Timer { node: id }), at));
     }
 
     /// Processes a trace event of a node: counts it, checks it, and triggers the lines that wait for it.
@@ -609,7 +617,7 @@ impl World {
         }
         self.count_note(note);
         self.mark_note(id, note);
-        self.judge_note(id, note);
+        self.verify_note(id, note);
         self.check(|ghost| ghost.note(now, id, note));
         if let Note::Proposed { index, recovered: true, .. } = note {
             self.check_recovery_window(id, *index);
@@ -632,14 +640,14 @@ impl World {
         event.is_none_or(|event| self.trigger(&event, false))
     }
 
-    /// The key under which the fate of an interrupted write is drawn.
-    pub(super) fn doubt_words(id: NodeId, doubt: Doubt) -> [u64; 4] {
-        let file = match doubt.file {
+    /// The key under which the outcome of an interrupted write is drawn.
+    pub(super) fn unsynced_words(id: NodeId, unsynced: UnsyncedWrite) -> [u64; 4] {
+        let file = match unsynced.file {
             iosdb_core::interface::FileId::Identity => 0,
             iosdb_core::interface::FileId::Segment(number) => number + 1,
             iosdb_core::interface::FileId::Snapshot(index) => index | 1 << 63,
         };
-        [u64::from(id.0), u64::from(doubt.life), file, doubt.offset]
+        [u64::from(id.0), u64::from(unsynced.incarnation), file, unsynced.offset]
     }
 
     /// Whether faults no longer reach this node.
@@ -665,7 +673,7 @@ fn number_of(message: &PeerMessage) -> u64 {
     }
 }
 
-/// The key under which the fate of a client's request is drawn.
+/// The key under which the outcome of a client's request is drawn.
 pub(super) fn request_key(request: &ClientRequest) -> MessageKey {
     let number = match request.key() {
         RequestKey::Write(_, sequence) => sequence.0,

@@ -95,11 +95,11 @@ impl<T> EventQueue<T> {
 
     /// Schedules an item. A time in the past counts as now.
     pub fn put(&mut self, time: Time, class: Class, item: T) -> Handle {
-        let place = self.free.pop().map_or(self.slots.len(), |slot| slot as usize);
-        let handle = Handle::new(class, self.sequence, place);
+        let position = self.free.pop().map_or(self.slots.len(), |slot| slot as usize);
+        let handle = Handle::new(class, self.sequence, position);
         self.sequence += 1;
         let slot = Slot { handle, item: Some(item) };
-        match self.slots.get_mut(place) {
+        match self.slots.get_mut(position) {
             Some(free) => *free = slot,
             None => self.slots.push(slot),
         }

@@ -19,8 +19,8 @@
 //! 3. *One identity slot at a time*, until it is written again. Of the six slots, three are written at once. The other
 //!    three are equal, so two equal ones remain whatever a crash does to the write.
 //!
-//! 4. *A whole disk only outside the core, and only once the cluster is founded.* A member with an emptied disk never
-//!    votes again (H12), so no later quorum includes it, and by rule 2 every phase 1 quorum finds an intact copy
+//! 4. *A whole disk only outside the core, and only once the cluster is bootstrapped.* A member with an emptied disk
+//!    never votes again (H12), so no later quorum includes it, and by rule 2 every phase 1 quorum finds an intact copy
 //!    without it. Founding needs all first members, so without the second condition the cluster could never be founded.
 //!    An empty disk may join in its place. It votes only in a later epoch, and holds everything from before that epoch.
 //!
@@ -108,7 +108,7 @@ pub struct FaultBudget {
 #[derive(Clone, Debug, Default)]
 struct DiskState {
     witness: Witness,
-    records: Vec<Place>,
+    records: Vec<RecordLocation>,
     /// Offsets of identity slots that have rotted.
     identity: Vec<u64>,
     /// Whether the disk lost everything.
@@ -125,7 +125,7 @@ struct DiskState {
 
 /// The position of a journal record.
 #[derive(Clone, Copy, Debug)]
-struct Place {
+struct RecordLocation {
     file: FileId,
     view: View,
     index: Index,
@@ -160,12 +160,13 @@ impl FaultBudget {
         let configurations = scenario.configurations().expect("the scenario has been checked");
         let (machines, core) = (scenario.cluster.members(), scenario.core());
         let healing: NodeSet = if core.is_empty() { &machines } else { &core }.iter().copied().collect();
-        let founders = configurations[0].quorums().members();
-        let disks = machines.iter().map(|id| DiskState { wiped: !founders.contains(*id), ..DiskState::default() });
+        let initial_members = configurations[0].quorums().members();
+        let disks =
+            machines.iter().map(|id| DiskState { wiped: !initial_members.contains(*id), ..DiskState::default() });
         *self = Self {
             changes: configurations.len() > 1,
             configurations,
-            core: healing.intersection(founders),
+            core: healing.intersection(initial_members),
             healing,
             disks: disks.collect(),
             charts,
@@ -226,9 +227,9 @@ impl FaultBudget {
         let DiskState { witness, records, identity, snapshot, .. } = &mut self.disks[usize::from(id.0)];
         match action {
             DiskAction::Create { file, .. } | DiskAction::Remove { file } => {
-                records.retain(|place| place.file != *file);
+                records.retain(|location| location.file != *file);
             }
-            DiskAction::Reuse { file, old, .. } => records.retain(|place| ![*file, *old].contains(&place.file)),
+            DiskAction::Reuse { file, old, .. } => records.retain(|location| ![*file, *old].contains(&location.file)),
             DiskAction::Write { file: FileId::Identity, writes } => {
                 let covers = |slot: u64| {
                     writes.iter().any(|(offset, bytes)| *offset <= slot && slot < *offset + bytes.len() as u64)
@@ -255,8 +256,8 @@ impl FaultBudget {
     pub fn acknowledged(&mut self, id: NodeId, view: View, index: Index) {
         if self.charts && self.eager {
             let mut records = self.disks[usize::from(id.0)].records.iter_mut().rev();
-            if let Some(place) = records.find(|place| (place.view, place.index) == (view, index)) {
-                place.promised = true;
+            if let Some(location) = records.find(|location| (location.view, location.index) == (view, index)) {
+                location.promised = true;
             }
         }
     }
@@ -416,7 +417,7 @@ impl FaultBudget {
             };
         }
         if part == RotPart::Segment {
-            let mut files: Vec<FileId> = chart.records.iter().map(|place| place.file).collect();
+            let mut files: Vec<FileId> = chart.records.iter().map(|location| location.file).collect();
             files.dedup();
             let last = (files.len() as u64).saturating_sub(1);
             return match files.get(choose.between(0, last, Stream::Rot, &[words[0], words[1], last]) as usize) {
@@ -425,14 +426,14 @@ impl FaultBudget {
                 Some(file) => Choice::Segment(*file),
             };
         }
-        let whole = |place: &Place| damage != Damage::Unreadable || !chart.has_nameless(place.file);
-        let fits = |place: &&(usize, &Place)| place.1.allows(part, damage) && whole(place.1);
-        let all: Vec<(usize, &Place)> = chart.records.iter().enumerate().collect();
+        let whole = |location: &RecordLocation| damage != Damage::Unreadable || !chart.has_nameless(location.file);
+        let fits = |location: &&(usize, &RecordLocation)| location.1.allows(part, damage) && whole(location.1);
+        let all: Vec<(usize, &RecordLocation)> = chart.records.iter().enumerate().collect();
         let found = match index {
             // The newest record of an index is the one that counts.
-            Some(index) => all.iter().rev().find(|place| place.1.index == Index(index)).filter(fits),
+            Some(index) => all.iter().rev().find(|location| location.1.index == Index(index)).filter(fits),
             None => {
-                let fitting: Vec<&(usize, &Place)> = all.iter().filter(fits).collect();
+                let fitting: Vec<&(usize, &RecordLocation)> = all.iter().filter(fits).collect();
                 let last = (fitting.len() as u64).saturating_sub(1);
                 let pick = choose.between(0, last, Stream::Rot, &[words[0], words[1], fitting.len() as u64]);
                 fitting.get(pick as usize).copied()
@@ -441,10 +442,13 @@ impl FaultBudget {
         match found {
             None => Choice::Nothing,
             Some(_) if !self.leaves_a_clean_quorum(id) => Choice::Forbidden,
-            Some((at, place)) => {
-                let extent =
-                    if part == RotPart::Body { place.body } else { place.slot.expect("a slot that fits is there") };
-                Choice::Bytes(Some(*at), place.file, extent)
+            Some((at, location)) => {
+                let extent = if part == RotPart::Body {
+                    location.body
+                } else {
+                    location.slot.expect("a slot that fits is there")
+                };
+                Choice::Bytes(Some(*at), location.file, extent)
             }
         }
     }
@@ -458,10 +462,10 @@ impl FaultBudget {
         file: FileId,
         of: (u64, u64),
     ) -> Option<(u64, u64)> {
-        let records = self.disks[usize::from(id.0)].records.iter().filter(|place| place.file == file);
+        let records = self.disks[usize::from(id.0)].records.iter().filter(|location| location.file == file);
         let all: Vec<(u64, u64)> = match part {
-            RotPart::Body => records.map(|place| place.body).collect(),
-            RotPart::Slot => records.filter_map(|place| place.slot).collect(),
+            RotPart::Body => records.map(|location| location.body).collect(),
+            RotPart::Slot => records.filter_map(|location| location.slot).collect(),
             RotPart::Identity => (0..IDENTITY_SLOTS).map(|slot| (slot * IDENTITY_SLOT, IDENTITY_SLOT)).collect(),
             RotPart::Segment => Vec::new(),
             RotPart::Snapshot => vec![(of.0.saturating_sub(SNAPSHOT_ROT).max(SNAPSHOT_HEADER), SNAPSHOT_ROT)],
@@ -489,23 +493,23 @@ impl FaultBudget {
         let (file, offset, length) = of;
         if damage == Damage::Unreadable {
             let overlaps = |(from, count): (u64, u64)| from < offset + length && offset < from + count;
-            for place in chart.records.iter_mut().filter(|place| place.file == file) {
-                place.body_rotten |= overlaps(place.body);
-                place.slot_rotten |= place.slot.is_some_and(overlaps);
+            for location in chart.records.iter_mut().filter(|location| location.file == file) {
+                location.body_rotten |= overlaps(location.body);
+                location.slot_rotten |= location.slot.is_some_and(overlaps);
             }
         }
         match record {
             None if part == RotPart::Segment => {
-                chart.records.retain(|place| place.file != file);
+                chart.records.retain(|location| location.file != file);
                 self.spend(id);
             }
             None if part == RotPart::Snapshot => self.spend(id),
             None => chart.identity.push(offset),
             Some(at) => {
-                let place = &mut chart.records[at];
-                place.body_rotten |= part == RotPart::Body;
-                place.slot_rotten |= part == RotPart::Slot;
-                place.slot_blank |= part == RotPart::Slot && damage == Damage::Zero;
+                let location = &mut chart.records[at];
+                location.body_rotten |= part == RotPart::Body;
+                location.slot_rotten |= part == RotPart::Slot;
+                location.slot_blank |= part == RotPart::Slot && damage == Damage::Zero;
                 self.spend(id);
             }
         }
@@ -532,23 +536,23 @@ pub(super) const SNAPSHOT_HEADER: u64 = 4096;
 pub(super) const SNAPSHOT_ROT: u64 = 64;
 
 /// Notes the position of a record or of its slot.
-fn enter(records: &mut Vec<Place>, file: FileId, fact: &Fact, extent: (u64, u64)) {
+fn enter(records: &mut Vec<RecordLocation>, file: FileId, fact: &Fact, extent: (u64, u64)) {
     let (view, index, digest) = match *fact {
         Fact::Accepted { view, index, digest } => (view, index, digest),
         Fact::Committed { index, digest } => (View::ZERO, index, digest),
         Fact::Slot { view, index, digest, .. } => {
-            let same = |place: &&mut Place| {
-                place.file == file && (place.view, place.index, place.digest) == (view, index, digest)
+            let same = |location: &&mut RecordLocation| {
+                location.file == file && (location.view, location.index, location.digest) == (view, index, digest)
             };
             // Slots follow their records closely, so the search starts with the newest.
-            if let Some(place) = records.iter_mut().rev().filter(|place| place.slot.is_none()).find(same) {
-                place.slot = Some(extent);
+            if let Some(location) = records.iter_mut().rev().filter(|location| location.slot.is_none()).find(same) {
+                location.slot = Some(extent);
             }
             return;
         }
         _ => return,
     };
-    records.push(Place {
+    records.push(RecordLocation {
         file,
         view,
         index,
@@ -570,11 +574,11 @@ impl DiskState {
 
     /// Whether damage to the body of any record of the file could go unnoticed.
     fn has_nameless(&self, file: FileId) -> bool {
-        self.records.iter().any(|place| place.file == file && !place.is_detectable())
+        self.records.iter().any(|location| location.file == file && !location.is_detectable())
     }
 }
 
-impl Place {
+impl RecordLocation {
     /// Applies rule 1 of the budget.
     fn allows(&self, part: RotPart, damage: Damage) -> bool {
         match part {

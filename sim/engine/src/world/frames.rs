@@ -4,7 +4,7 @@
 //! damaged frame must never decode: its receiver cannot tell where the next frame begins, so it closes the connection
 //! and both ends start over.
 
-use super::{World, event_queue::Class, item::Item};
+use super::{World, event_queue::Class, scheduled::Scheduled};
 use crate::{oracle::Oracle, outcome::Counter};
 use iosdb_core::{
     ids::NodeId,
@@ -57,8 +57,8 @@ impl World {
 
     /// An unreadable message breaks the link with the sender at both ends. The link then comes up again.
     pub(super) fn break_link(&mut self, at: Time, from: NodeId, to: NodeId, bits: u64) {
-        let life = |node: NodeId| (node, self.processes[usize::from(node.0)].life);
-        let (from, to) = (life(from), life(to));
+        let incarnation = |node: NodeId| (node, self.processes[usize::from(node.0)].incarnation);
+        let (from, to) = (incarnation(from), incarnation(to));
         let notice = self.network.notice(to.0.0, from.0.0, bits);
         let again = at + notice + notice + Span::millis(1);
         self.availability.disturb_link(from.0, to.0, again);
@@ -66,18 +66,18 @@ impl World {
         for (time, node, peer, up) in
             [(at, to, from, false), (at + notice, from, to, false), (again, from, to, true), (again, to, from, true)]
         {
-            self.queue.put(time, Class::Ready, Item::Link { node, peer, up });
+            self.queue.put(time, Class::Ready, Scheduled::Link { node, peer, up });
         }
     }
 }
 
 /// Flips a few adjacent bits or bytes, truncates the frame, or inserts a byte.
 fn damage(frame: &mut Vec<u8>, bits: u64) {
-    let place = (bits >> 16) as usize % frame.len();
+    let position = (bits >> 16) as usize % frame.len();
     match bits % 4 {
-        0 => frame[place] ^= 1 << (bits >> 8 & 7),
-        1 => frame[place..].iter_mut().take(3).for_each(|byte| *byte ^= (bits >> 8) as u8 | 1),
-        2 => frame.truncate(place),
-        _ => frame.insert(place, (bits >> 8) as u8),
+        0 => frame[position] ^= 1 << (bits >> 8 & 7),
+        1 => frame[position..].iter_mut().take(3).for_each(|byte| *byte ^= (bits >> 8) as u8 | 1),
+        2 => frame.truncate(position),
+        _ => frame.insert(position, (bits >> 8) as u8),
     }
 }

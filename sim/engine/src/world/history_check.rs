@@ -2,28 +2,28 @@
 //!
 //! First the checker tries the order in which requests took effect, as the ghost saw it. If this order replays against
 //! the model, the clients' answers and real time, it is a cheap proof. A few percent of the runs, and every run whose
-//! order does not replay, are judged by the clients' observations alone.
+//! order does not replay, are checked by the clients' observations alone.
 
 use super::World;
 use crate::{choice::Stream, oracle::Oracle, outcome::Counter};
-use iosdb_checker::{Verdict, judge, judge_with_witness};
+use iosdb_checker::{Verdict, check, check_with_witness};
 use std::collections::BTreeMap;
 
-/// Probability, per million, that a run is judged without the order of execution.
+/// Probability, per million, that a run is checked without the order of execution.
 const BLACK_BOX: u32 = 30_000;
 
 impl World {
-    /// Judges the history of a run that has no other violation.
-    pub(super) fn judge(&mut self) {
+    /// Checks the history of a run that has no other violation.
+    pub(super) fn check_history(&mut self) {
         self.outcome.checks.count(Oracle::Linearizability);
         if let Some(subject) = self.subject.clone() {
-            return self.judge_subject(&subject);
+            return self.check_subject(&subject);
         }
         let verdict = if self.choose.chance(BLACK_BOX, Stream::Sample, &[2]) {
-            judge(&self.history)
+            check(&self.history)
         } else {
             let executed = self.executed();
-            judge_with_witness(&self.history, &executed)
+            check_with_witness(&self.history, &executed)
         };
         match verdict {
             Verdict::Ok { .. } => {}
@@ -37,7 +37,7 @@ impl World {
 
     /// The operations that took effect, in log order.
     pub(super) fn executed(&mut self) -> Vec<usize> {
-        let keyed = self.records.iter().enumerate().filter_map(|(place, record)| Some((record.key?, place)));
+        let keyed = self.records.iter().enumerate().filter_map(|(position, record)| Some((record.key?, position)));
         let by_key: BTreeMap<_, usize> = keyed.collect();
         let order = self.ghost().order();
         order.iter().filter_map(|taken| by_key.get(&(taken.session, taken.sequence)).copied()).collect()

@@ -3,16 +3,16 @@
 use super::{
     Phase, World,
     clock::Clock,
-    disk::Fate,
+    disk::Persistence,
     event_queue::Class,
-    item::{Item, Life},
+    scheduled::{IncarnationNumber, Scheduled},
     trace_event::{FaultText, TraceEvent},
 };
 use crate::{
     choice::Stream,
     oracle::Oracle,
     outcome::Counter,
-    scenario::{End, SyncFate, Target},
+    scenario::{End, SyncEffect, Target},
     subject::AnyService,
 };
 use iosdb_core::{
@@ -38,7 +38,7 @@ impl World {
     }
 
     /// Schedules an item, if it is ever to happen.
-    pub(super) fn later(&mut self, after: Option<Span>, item: Item) {
+    pub(super) fn later(&mut self, after: Option<Span>, item: Scheduled) {
         if let Some(after) = after {
             let at = self.now() + after;
             self.queue.put(at, Class::Ready, item);
@@ -46,8 +46,8 @@ impl World {
     }
 
     /// The downtime of a node is over. Once the core has healed, only its own nodes come back.
-    pub(super) fn start_again(&mut self, node: NodeId, life: Life) {
-        let latest = self.processes[usize::from(node.0)].life == life;
+    pub(super) fn start_again(&mut self, node: NodeId, incarnation: IncarnationNumber) {
+        let latest = self.processes[usize::from(node.0)].incarnation == incarnation;
         if latest && (self.phase == Phase::Safety || self.is_healed(node)) {
             self.start(node);
         }
@@ -86,7 +86,7 @@ impl World {
         self.free_resources(id);
         self.see_stop();
         let process = &mut self.processes[usize::from(id.0)];
-        let life = process.life;
+        let incarnation = process.incarnation;
         (process.node, process.due) = (None, None);
         process.paused = false;
         process.held.clear();
@@ -103,41 +103,41 @@ impl World {
         } else {
             self.end_lie(id, false);
             let choose = self.choose;
-            self.processes[usize::from(id.0)].disk.crash_process(|doubt, steps| {
-                choose.between(0, steps as u64, Stream::Tear, &Self::doubt_words(id, doubt)) as usize
+            self.processes[usize::from(id.0)].disk.crash_process(|unsynced, steps| {
+                choose.between(0, steps as u64, Stream::Tear, &Self::unsynced_words(id, unsynced)) as usize
             });
-            self.notify_peers(id, life, false);
-            self.break_connections((id, life));
+            self.notify_peers(id, incarnation, false);
+            self.break_connections((id, incarnation));
         }
-        self.later(back, Item::Start { node: id, life });
+        self.later(back, Scheduled::Start { node: id, incarnation });
     }
 
-    /// Decides the fate of every unsynced write: by an override of the scenario, or by a keyed random choice.
+    /// Decides the outcome of every unsynced write: by an override of the scenario, or by a keyed random choice.
     fn lose_power(&mut self, id: NodeId) {
         let gone = self.end_lie(id, true);
         let (choose, chances) = (self.choose, self.scenario.disk.clone());
         let mut disk = mem::take(&mut self.processes[usize::from(id.0)].disk);
-        let aftermath = disk.crash_power(|doubt| {
-            let words = Self::doubt_words(id, doubt);
+        let crash_damage = disk.crash_power(|unsynced| {
+            let words = Self::unsynced_words(id, unsynced);
             let bits = choose.u64(Stream::Tear, &words);
-            match self.sync_override(id, doubt.nth) {
-                Some(SyncFate::Lost) => Fate::Lost,
-                Some(SyncFate::Kept) => Fate::Kept,
-                Some(SyncFate::Torn) => Fate::Torn(bits),
-                Some(SyncFate::Latency(_)) | None => {
-                    if choose.chance(chances.lost, Stream::WriteFate, &words) {
-                        Fate::Lost
+            match self.sync_override(id, unsynced.nth) {
+                Some(SyncEffect::Lost) => Persistence::Lost,
+                Some(SyncEffect::Kept) => Persistence::Kept,
+                Some(SyncEffect::Torn) => Persistence::Torn(bits),
+                Some(SyncEffect::Latency(_)) | None => {
+                    if choose.chance(chances.lost, Stream::WriteEffect, &words) {
+                        Persistence::Lost
                     } else if choose.chance(chances.torn, Stream::Tear, &words) {
-                        Fate::Torn(bits.rotate_left(17))
+                        Persistence::Torn(bits.rotate_left(17))
                     } else {
-                        Fate::Kept
+                        Persistence::Kept
                     }
                 }
             }
         });
         self.processes[usize::from(id.0)].disk = disk;
         if self.listener.is_some() {
-            self.trace(TraceEvent::PowerLost { node: id, aftermath });
+            self.trace(TraceEvent::PowerLost { node: id, crash_damage });
         }
         if gone {
             self.outcome.counters.count(Counter::SyncsForgotten);
@@ -148,31 +148,31 @@ impl World {
             });
         }
         let counters = &mut self.outcome.counters;
-        counters.add(Counter::WritesLost, aftermath.lost);
-        counters.add(Counter::WritesKept, aftermath.kept);
-        counters.add(Counter::WritesTorn, aftermath.torn);
-        counters.add(Counter::WritesReordered, u64::from(aftermath.reordered));
+        counters.add(Counter::WritesLost, crash_damage.lost);
+        counters.add(Counter::WritesKept, crash_damage.kept);
+        counters.add(Counter::WritesTorn, crash_damage.torn);
+        counters.add(Counter::WritesReordered, u64::from(crash_damage.reordered));
     }
 
     /// Opens a node from the contents of its disk.
     pub(super) fn start(&mut self, id: NodeId) -> bool {
         let now = self.now();
-        let place = usize::from(id.0);
-        if self.processes[place].runs() {
+        let position = usize::from(id.0);
+        if self.processes[position].runs() {
             return false;
         }
         self.withdraw_copies(id);
         self.availability.disturb(id, now);
-        let before = (id, self.processes[place].life);
+        let before = (id, self.processes[position].incarnation);
         if before.1 > 0 {
             self.outcome.counters.count(Counter::Restarts);
             // Connections that a machine left open when it lost power break now that it responds again.
             self.break_connections(before);
         }
-        let process = &mut self.processes[place];
-        process.life += 1;
+        let process = &mut self.processes[position];
+        process.incarnation += 1;
         process.met.fill(Incarnation::default());
-        let words = [u64::from(id.0), u64::from(process.life)];
+        let words = [u64::from(id.0), u64::from(process.incarnation)];
         if mem::replace(&mut process.powerless, false) {
             // A monotonic clock starts at an arbitrary value when its machine boots.
             let local = self.choose.between(0, 1 << 50, Stream::Start, &words);
@@ -186,14 +186,14 @@ impl World {
         match (opened, recovered) {
             (Ok(_), Some(recovered)) if !self.may_run(id, &recovered) => {}
             (Ok(node), Some(recovered)) => {
-                let process = &mut self.processes[place];
+                let process = &mut self.processes[position];
                 process.node = Some(node);
                 if process.impairment.blocked {
-                    let node = (id, process.life);
-                    self.queue.put(now, Class::Ready, Item::DiskBlocked { node, blocked: true });
+                    let node = (id, process.incarnation);
+                    self.queue.put(now, Class::Ready, Scheduled::DiskBlocked { node, blocked: true });
                 }
                 if self.listener.is_some() {
-                    self.trace(TraceEvent::Started { node: id, life: before.1 + 1 });
+                    self.trace(TraceEvent::Started { node: id, incarnation: before.1 + 1 });
                 }
                 if !self.budget.opened(id, &recovered) {
                     let text = format!("{id} finds damage on a disk that has none, or none that was not repaired");
@@ -221,7 +221,7 @@ impl World {
         let is_older = self.scenario.cluster.upgrades && !self.is_healed(id);
         let service = self.subject.as_ref().map_or_else(AnyService::default, |subject| subject.service.clone());
         let process = &mut self.processes[usize::from(id.0)];
-        let words = [u64::from(id.0), u64::from(process.life)];
+        let words = [u64::from(id.0), u64::from(process.incarnation)];
         let is_older = is_older && self.choose.chance(500_000, Stream::Program, &words);
         let older = || self.choose.between(1, u64::from(level::NEWEST) - 1, Stream::Program, &[words[0], words[1], 1]);
         process.level = if is_older { older() as u32 } else { level::NEWEST };
@@ -238,22 +238,22 @@ impl World {
     }
 
     /// Notifies both ends of each link of a node that it is up, or only the peers that it is down.
-    fn notify_peers(&mut self, id: NodeId, life: Life, up: bool) {
+    fn notify_peers(&mut self, id: NodeId, incarnation: IncarnationNumber, up: bool) {
         let now = self.now();
         for peer in 0..self.processes.len() {
             let other = &self.processes[peer];
             if other.id == id || !other.runs() {
                 continue;
             }
-            let (other, number) = ((other.id, other.life), u64::from(life) << 1 | u64::from(up));
+            let (other, number) = ((other.id, other.incarnation), u64::from(incarnation) << 1 | u64::from(up));
             if !up && self.network.is_blocked(id.0, other.0.0) {
                 continue;
             }
             let there = now + self.network.notice(id.0, other.0.0, number);
-            self.queue.put(there, Class::Ready, Item::Link { node: other, peer: (id, life), up });
+            self.queue.put(there, Class::Ready, Scheduled::Link { node: other, peer: (id, incarnation), up });
             if up {
                 let here = now + self.network.notice(other.0.0, id.0, number);
-                self.queue.put(here, Class::Ready, Item::Link { node: (id, life), peer: other, up });
+                self.queue.put(here, Class::Ready, Scheduled::Link { node: (id, incarnation), peer: other, up });
             }
         }
     }
@@ -298,16 +298,16 @@ impl World {
     }
 
     /// An item that waited for a paused receiver counts as under way on its link again.
-    fn arrives_again(&mut self, item: &Item) {
+    fn arrives_again(&mut self, item: &Scheduled) {
         match item {
-            Item::Deliver { from, to, .. } => self.network.arrives_again(from.0, to.0),
-            Item::Request { connection, .. }
-            | Item::HungUp { connection, .. }
-            | Item::Unreadable { connection, by_client: false } => {
+            Scheduled::Deliver { from, to, .. } => self.network.arrives_again(from.0, to.0),
+            Scheduled::Request { connection, .. }
+            | Scheduled::HungUp { connection, .. }
+            | Scheduled::Unreadable { connection, by_client: false } => {
                 let (client, node) = self.ends(*connection);
                 self.network.arrives_again(client, node);
             }
-            Item::Response { connection, .. } | Item::Unreadable { connection, by_client: true } => {
+            Scheduled::Response { connection, .. } | Scheduled::Unreadable { connection, by_client: true } => {
                 let (client, node) = self.ends(*connection);
                 self.network.arrives_again(node, client);
             }

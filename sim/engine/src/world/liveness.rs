@@ -20,7 +20,8 @@
 //!   executed up to the same index.
 
 use super::{
-    Phase, World, client::Origin, event_queue::Class, item::Item, process::Impairment, trace_event::TraceEvent,
+    Phase, World, client::Origin, event_queue::Class, process::Impairment, scheduled::Scheduled,
+    trace_event::TraceEvent,
 };
 use crate::{
     oracle::Oracle,
@@ -81,7 +82,7 @@ impl World {
             (process.impairment.bandwidth, process.impairment.throughput) = (0, 0);
         }
         self.heal_nodes(self.budget.core());
-        if !self.is_founded() {
+        if !self.is_bootstrapped() {
             self.heal_nodes(self.processes.iter().map(|process| process.id).collect());
         }
         self.begin_silence();
@@ -104,7 +105,7 @@ impl World {
 
     /// Whether the founding of the cluster is complete, as far as the core can prove: members only promise views
     /// afterwards.
-    pub(super) fn is_founded(&self) -> bool {
+    pub(super) fn is_bootstrapped(&self) -> bool {
         let core = self.budget.core();
         let mut nodes = core.iter().filter_map(|id| self.processes[usize::from(id.0)].node.as_ref());
         nodes.any(|node| node.status().view > View::ZERO)
@@ -141,11 +142,15 @@ impl World {
     /// Brings up the links of a healed node that are still down.
     fn mend_links(&mut self, id: NodeId) {
         let now = self.now();
-        let life = self.processes[usize::from(id.0)].life;
+        let incarnation = self.processes[usize::from(id.0)].incarnation;
         for peer in self.healed.without(id).iter() {
-            let other = self.processes[usize::from(peer.0)].life;
-            let at = now + self.network.notice(peer.0, id.0, u64::from(life) << 1);
-            self.queue.put(at, Class::Ready, Item::Link { node: (id, life), peer: (peer, other), up: true });
+            let other = self.processes[usize::from(peer.0)].incarnation;
+            let at = now + self.network.notice(peer.0, id.0, u64::from(incarnation) << 1);
+            self.queue.put(
+                at,
+                Class::Ready,
+                Scheduled::Link { node: (id, incarnation), peer: (peer, other), up: true },
+            );
         }
     }
 
@@ -170,7 +175,7 @@ impl World {
         client.fresh -= u8::from(done);
         if client.fresh > 0 {
             let at = self.now() + AGAIN;
-            self.queue.put(at, Class::Ready, Item::Fresh { client: name });
+            self.queue.put(at, Class::Ready, Scheduled::Fresh { client: name });
         }
     }
 
@@ -178,12 +183,12 @@ impl World {
     pub(super) fn is_done(&mut self) -> bool {
         // Asked after every event, so the quick questions come first.
         let clients_done = self.clients.iter().all(|client| client.fresh == 0 && client.pending.is_empty());
-        clients_done && self.has_caught_up() && self.is_all_told() && self.is_level()
+        clients_done && self.has_caught_up() && self.is_all_delivered() && self.is_level()
     }
 
     /// Whether all events have reached the watches, and nothing is left of any claim. Once clients have fallen silent,
     /// they take no events, and a late copy of a request may still change the store.
-    fn is_all_told(&self) -> bool {
+    fn is_all_delivered(&self) -> bool {
         self.settled.is_some() || self.late_watchers().next().is_none() && self.unfinished_claims().is_none()
     }
 
@@ -246,7 +251,7 @@ impl World {
     fn unfinished(&self) -> String {
         let mut text = String::from("not everything finished in time after the core healed:");
         for client in &self.clients {
-            let numbers: Vec<u32> = client.pending.iter().map(|place| self.records[*place].number).collect();
+            let numbers: Vec<u32> = client.pending.iter().map(|position| self.records[*position].number).collect();
             if !numbers.is_empty() {
                 text.push_str(&format!(" c{} still waits for its operations {numbers:?};", client.name));
             } else if client.fresh > 0 {

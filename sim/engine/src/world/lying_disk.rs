@@ -11,7 +11,7 @@
 //! after a lie. If the others have met a later incarnation than the one that starts from the copy, they reject it: the
 //! member stops itself, is started again as a supervisor would do, and must refuse to open.
 
-use super::{World, event_queue::Class, item::Item, process::Process, trace_event::FaultText};
+use super::{World, event_queue::Class, process::Process, scheduled::Scheduled, trace_event::FaultText};
 use crate::{oracle::Oracle, outcome::Counter};
 use iosdb_core::{
     ids::{Incarnation, NodeId},
@@ -37,7 +37,7 @@ pub enum DiskVersion {
 impl World {
     /// A disk starts to lie, if rule 5 of the fault budget allows it.
     pub(super) fn lie(&mut self, id: NodeId) -> bool {
-        let Some(incarnation) = self.life_to_remember(id) else { return false };
+        let Some(incarnation) = self.incarnation_to_remember(id) else { return false };
         let copied = self.processes[usize::from(id.0)].copied.is_some();
         if copied || !self.budget.may_forget(id) || !self.ghost().has_durable(id, incarnation) {
             self.outcome.counters.count(Counter::LiesRefused);
@@ -56,13 +56,13 @@ impl World {
 
     /// Ends a lie. Returns whether everything since its beginning is lost, which only a power loss can cause.
     pub(super) fn end_lie(&mut self, id: NodeId, power: bool) -> bool {
-        let place = usize::from(id.0);
-        if !self.processes[place].disk.lies() {
+        let position = usize::from(id.0);
+        if !self.processes[position].disk.lies() {
             return false;
         }
         let gone = power && !self.ghost().has_stood(id);
         if !gone {
-            self.processes[place].disk.come_true();
+            self.processes[position].disk.come_true();
         }
         self.budget.lied(id, gone);
         self.ghost().decide(id, gone);
@@ -71,7 +71,7 @@ impl World {
 
     /// Copies a node's data directory while the node runs.
     pub(super) fn copy(&mut self, id: NodeId) -> bool {
-        let Some(incarnation) = self.life_to_remember(id) else { return false };
+        let Some(incarnation) = self.incarnation_to_remember(id) else { return false };
         // Of a disk that has joined, nobody knows here which incarnations the others have met: a delayed `Hello` may be
         // one of its predecessor.
         if !self.ghost().has_durable(id, incarnation) || self.has_joined(id) {
@@ -91,7 +91,7 @@ impl World {
     }
 
     /// The incarnation of a node, provided that its disk does not lie and is in its latest state.
-    fn life_to_remember(&self, id: NodeId) -> Option<Incarnation> {
+    fn incarnation_to_remember(&self, id: NodeId) -> Option<Incarnation> {
         let Process { node, disk, disk_version, .. } = &self.processes[usize::from(id.0)];
         let node = node.as_ref().filter(|_| !disk.lies() && *disk_version == DiskVersion::Current);
         node.map(|node| node.status().incarnation)
@@ -99,22 +99,22 @@ impl World {
 
     /// Replaces the contents of a disk with the copy, if rules 5 and 6 of the fault budget allow it.
     pub(super) fn restore(&mut self, id: NodeId) -> bool {
-        let place = usize::from(id.0);
-        let Process { copied, disk_version, .. } = &self.processes[place];
+        let position = usize::from(id.0);
+        let Process { copied, disk_version, .. } = &self.processes[position];
         let Some(copied) = copied.filter(|_| *disk_version == DiskVersion::Current) else { return false };
         let unseen = self.ghost().has_durable(id, copied) && self.budget.may_forget(id) && !self.ghost().has_stood(id);
         let next = Incarnation(copied.0 + 1);
-        let turned_away = self.budget.may_turn_away(id, self.is_founded()) && self.others_know_better(id, next);
+        let turned_away = self.budget.may_turn_away(id, self.is_bootstrapped()) && self.others_know_better(id, next);
         if !unseen && !turned_away {
             self.outcome.counters.count(Counter::CopiesRefused);
             return false;
         }
         if !self.crash(id, true, Some(AT_ONCE)) {
-            let life = self.processes[place].life;
-            self.later(Some(AT_ONCE), Item::Start { node: id, life });
+            let incarnation = self.processes[position].incarnation;
+            self.later(Some(AT_ONCE), Scheduled::Start { node: id, incarnation });
         }
         self.break_links(id);
-        let process = &mut self.processes[place];
+        let process = &mut self.processes[position];
         process.disk.restore();
         process.copied = None;
         process.disk_version = if unseen { DiskVersion::Current } else { DiskVersion::OldCopy };
@@ -137,9 +137,9 @@ impl World {
     fn break_links(&mut self, id: NodeId) {
         let now = self.now();
         for other in self.processes.iter().filter(|other| other.runs()) {
-            if let Some(life) = other.links[usize::from(id.0)] {
-                let (node, peer) = ((other.id, other.life), (id, life));
-                self.queue.put(now, Class::Ready, Item::Link { node, peer, up: false });
+            if let Some(incarnation) = other.links[usize::from(id.0)] {
+                let (node, peer) = ((other.id, other.incarnation), (id, incarnation));
+                self.queue.put(now, Class::Ready, Scheduled::Link { node, peer, up: false });
             }
         }
     }
@@ -156,10 +156,10 @@ impl World {
         self.stop(id, false, Some(AT_ONCE));
     }
 
-    /// Whether every other running member has met a later incarnation of this one than `life`.
-    fn others_know_better(&self, id: NodeId, life: Incarnation) -> bool {
+    /// Whether every other running member has met a later incarnation of this one than `incarnation`.
+    fn others_know_better(&self, id: NodeId, incarnation: Incarnation) -> bool {
         let mut others = self.processes.iter().filter(|other| other.id != id && other.runs());
-        others.all(|other| other.met[usize::from(id.0)] > life)
+        others.all(|other| other.met[usize::from(id.0)] > incarnation)
     }
 
     /// Whether a node that has opened may run on its disk. On an old copy it may only run while every peer would reject
@@ -186,8 +186,8 @@ impl World {
     /// A starting member remembers no incarnation of its peers, so every member that runs on an old copy loses power
     /// first.
     pub(super) fn withdraw_copies(&mut self, from: NodeId) {
-        for place in 0..self.processes.len() {
-            let id = self.processes[place].id;
+        for position in 0..self.processes.len() {
+            let id = self.processes[position].id;
             if id != from && self.is_old_copy(id) {
                 self.crash(id, true, None);
             }

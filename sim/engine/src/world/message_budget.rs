@@ -69,10 +69,10 @@ impl World {
         let beats = now.at.since(before.at).0 / self.scenario.cluster.options.heartbeat.0.max(1) + 1;
         // After a restart a member executes again what it had executed before.
         let learned = now.executed.saturating_sub(before.executed).max(now.accepted.saturating_sub(before.accepted));
-        let news = now.furthest.0.saturating_sub(before.furthest.0) + (now.ended - before.ended);
+        let new_work = now.furthest.0.saturating_sub(before.furthest.0) + (now.ended - before.ended);
         let gaps = now.gaps.saturating_sub(before.gaps);
         let in_flight = now.last.0.saturating_sub(now.furthest.0);
-        let work = learned + 2 * news + gaps + in_flight;
+        let work = learned + 2 * new_work + gaps + in_flight;
         MESSAGES_PER_REASON * nodes * (REASONS_BASE + nodes * beats + work) + before.stuck
     }
 }

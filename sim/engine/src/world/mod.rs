@@ -13,7 +13,7 @@
 //!
 //! | file | contents |
 //! | --- | --- |
-//! | [`event_queue`], [`item`] | the event queue |
+//! | [`event_queue`], [`scheduled`] | the event queue |
 //! | [`network`], [`disk`], [`clock`] | the three things a node relies on, each as faulty as its contract permits |
 //! | `resources`, `overload` | finite bandwidth, throughput and processor time, and what load must not cause |
 //! | `bulk_lane` | batches on their way through a finite link, behind control messages |
@@ -54,10 +54,10 @@ pub mod event_queue;
 mod extents;
 pub mod fault_budget;
 mod faults;
-mod founding;
+mod bootstrap;
 mod frames;
 mod history_check;
-pub mod item;
+pub mod scheduled;
 mod lifecycle;
 mod liveness;
 mod lying_disk;
@@ -72,7 +72,7 @@ mod rebuilding;
 mod resources;
 mod silence;
 mod subject;
-mod tellers;
+mod bank;
 mod trace;
 pub mod trace_event;
 mod watches;
@@ -88,6 +88,7 @@ use crate::{
 };
 use availability::Availability;
 use backups::BackupCopy;
+use bank::Ledger;
 use claims::ClaimLog;
 use client::{Connection, Record, SimClient};
 use event_queue::{Class, EventQueue};
@@ -103,7 +104,6 @@ use iosdb_core::{
     time::Time,
     wire::Encoder,
 };
-use item::Item;
 use message_budget::Progress;
 use meter::Meter;
 use network::Network;
@@ -111,15 +111,15 @@ use overload::Overload;
 use plan::{Plan, ProtocolEvent, Recording};
 use process::Process;
 use resources::Resources;
+use scheduled::Scheduled;
 use std::{
     cell::RefCell,
     panic::{AssertUnwindSafe, catch_unwind},
     rc::Rc,
     sync::Arc,
 };
-use tellers::Ledger;
 use trace_event::{Listener, MessageId, TraceEvent};
-use watches::Past;
+use watches::ChangeLog;
 
 pub fn run(scenario: &Scenario) -> Outcome {
     World::default().run(scenario)
@@ -145,10 +145,10 @@ pub struct World {
     healing: Progress,
     /// Set while clients are silent: the time by which everything that was still under way has finished.
     settled: Option<Time>,
-    queue: EventQueue<Item>,
+    queue: EventQueue<Scheduled>,
     network: Network,
     /// Items held on clogged links, in order of arrival.
-    stuck: Vec<((u8, u8), Item)>,
+    stuck: Vec<((u8, u8), Scheduled)>,
     plan: Plan,
     processes: Vec<Process>,
     clients: Vec<SimClient>,
@@ -161,7 +161,7 @@ pub struct World {
     history: History,
     records: Vec<Record>,
     /// What watches must report.
-    past: Past,
+    past: ChangeLog,
     claim_log: ClaimLog,
     ledger: Ledger,
     /// The backup that an operator copies.
@@ -236,7 +236,7 @@ impl World {
             self.begin();
             self.run_to_end();
             if self.outcome.violation.is_none() && !self.is_rehearsal() {
-                self.check_here(World::judge);
+                self.check_here(World::check_history);
                 self.check_here(World::rebuild);
             }
         }))
@@ -277,7 +277,7 @@ impl World {
         if self.subject.is_some() {
             // Only the store can be watched, and only the store has a lock.
             let workload = &mut self.scenario.workload;
-            (workload.watches, workload.lockers, workload.tellers) = (0, 0, 0);
+            (workload.watches, workload.lockers, workload.bank_clients) = (0, 0, 0);
         }
         self.choose = Chooser::new(scenario.seed);
         self.phase = Phase::Safety;
@@ -295,7 +295,7 @@ impl World {
         self.availability.reset(scenario.cluster.nodes);
         (self.resources, self.overload) = (Resources::new(scenario), Overload::new(scenario));
         self.records.clear();
-        self.past = Past::default();
+        self.past = ChangeLog::default();
         self.claim_log = ClaimLog::default();
         self.ledger = Ledger::default();
         self.copy = BackupCopy::default();
@@ -333,14 +333,14 @@ impl World {
         self.budget.reset(&self.scenario);
         self.format(&configuration);
         self.config = Some(NodeConfig { node: NodeId(0), configuration, options });
-        for (place, line) in self.scenario.plan.iter().enumerate() {
+        for (position, line) in self.scenario.plan.iter().enumerate() {
             if let Condition::At(at) = line.condition {
-                self.queue.put(at, Class::Ready, Item::Line { line: place, it: None });
+                self.queue.put(at, Class::Ready, Scheduled::Line { line: position, it: None });
             }
         }
         for process in self.processes.iter().filter(|process| !process.is_spare) {
             let start = self.choose.between(0, 10_000_000, Stream::Start, &[u64::from(process.id.0)]);
-            self.queue.put(Time(start), Class::Ready, Item::Start { node: process.id, life: 0 });
+            self.queue.put(Time(start), Class::Ready, Scheduled::Start { node: process.id, incarnation: 0 });
         }
         self.create_clients();
         if self.listener.is_some() && self.scenario.order != Order::Independent {
@@ -358,8 +358,8 @@ impl World {
             match self.queue.take(until) {
                 Some(item) => {
                     self.process_item(item);
-                    self.judge_availability();
-                    self.judge_overload();
+                    self.check_availability();
+                    self.check_overload();
                 }
                 None => {
                     self.queue.skip_to(until);

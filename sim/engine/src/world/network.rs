@@ -17,17 +17,13 @@ use crate::{
     choice::{Chooser, Stream},
     outcome::{Counter, Counters},
     scenario::{
-        End, Links, MessageFate, MessageKind, Order, Override, QUEUE_MAX, RankedBy, Scenario, event::Subject,
-        order::RANKS,
+        Delivery, End, Links, MessageKind, Order, Override, QUEUE_MAX, RankedBy, Scenario, event::Subject, order::RANKS,
     },
 };
 use iosdb_core::{
     ids::{Index, NodeId, NodeSet, View},
     time::{Span, Time},
 };
-
-/// Maximum number of messages under way on one link. It models the sender's buffer; further messages are lost.
-pub const LINK_MAX: u16 = QUEUE_MAX as u16;
 
 /// Number of counters that distinguish otherwise equal messages. A collision only correlates two decisions.
 const ATTEMPTS: usize = 1 << 12;
@@ -92,14 +88,14 @@ struct Link {
 #[derive(Debug)]
 struct Rule {
     /// Its position in the scenario.
-    place: usize,
+    position: usize,
     from: Option<u8>,
     to: Option<u8>,
     kind: Option<MessageKind>,
     view: Option<View>,
     index: Option<Index>,
     nth: Option<u32>,
-    fate: MessageFate,
+    effect: Delivery,
     seen: u32,
 }
 
@@ -157,17 +153,17 @@ impl Network {
         self.blocks.clear();
         self.attempts.fill(0);
         self.rules.clear();
-        for (place, directive) in scenario.overrides.iter().enumerate() {
-            if let Override::Message { from, to, kind, view, index, nth, fate } = directive {
+        for (position, directive) in scenario.overrides.iter().enumerate() {
+            if let Override::Message { from, to, kind, view, index, nth, effect } = directive {
                 self.rules.push(Rule {
-                    place,
+                    position,
                     from: from.map(|end| self.number(end)),
                     to: to.map(|end| self.number(end)),
                     kind: *kind,
                     view: *view,
                     index: index.map(Index),
                     nth: *nth,
-                    fate: *fate,
+                    effect: *effect,
                     seen: 0,
                 });
             }
@@ -182,7 +178,7 @@ impl Network {
         }
     }
 
-    /// Decides the fate of one message. Marks the overrides that took part in `used`.
+    /// Decides the outcome of one message. Marks the overrides that took part in `used`.
     pub fn send(
         &mut self,
         now: Time,
@@ -191,9 +187,9 @@ impl Network {
         counters: &mut Counters,
         used: &mut [bool],
     ) -> Arrivals {
-        let place = self.place(from, to);
-        let fate = self.rule(from, to, key.subject, used);
-        let link = self.links[place];
+        let position = self.position(from, to);
+        let effect = self.rule(from, to, key.subject, used);
+        let link = self.links[position];
         if link.blocks > 0 && !link.healed {
             counters.count(Counter::MessagesCutOff);
             return Arrivals::default();
@@ -202,22 +198,22 @@ impl Network {
             counters.count(Counter::MessagesOverflowed);
             return Arrivals::FULL;
         }
-        let key = self.decision_key(place, key);
-        let arrivals = self.arrivals(now, (from, to), key, fate, counters);
-        self.links[place].under_way += arrivals.iter().count() as u16;
+        let key = self.decision_key(position, key);
+        let arrivals = self.arrivals(now, (from, to), key, effect, counters);
+        self.links[position].under_way += arrivals.iter().count() as u16;
         arrivals
     }
 
     /// A message has left the network.
     pub fn arrived(&mut self, from: u8, to: u8) {
-        let place = self.place(from, to);
-        self.links[place].under_way -= 1;
+        let position = self.position(from, to);
+        self.links[position].under_way -= 1;
     }
 
     /// A message that had arrived waits again, because its receiver was paused.
     pub fn arrives_again(&mut self, from: u8, to: u8) {
-        let place = self.place(from, to);
-        self.links[place].under_way += 1;
+        let position = self.position(from, to);
+        self.links[position].under_way += 1;
     }
 
     /// The delay of news about a link (a reset, a new connection) between two endpoints. Such news is neither lost nor
@@ -229,13 +225,13 @@ impl Network {
 
     /// Whether messages from `from` to `to` are currently lost.
     pub fn is_blocked(&self, from: u8, to: u8) -> bool {
-        let link = &self.links[self.place(from, to)];
+        let link = &self.links[self.position(from, to)];
         link.blocks > 0 && !link.healed
     }
 
     /// Whether messages from `from` to `to` currently have to wait.
     pub fn is_clogged(&self, from: u8, to: u8) -> bool {
-        let link = &self.links[self.place(from, to)];
+        let link = &self.links[self.position(from, to)];
         link.clogs > 0 && !link.healed
     }
 
@@ -244,8 +240,8 @@ impl Network {
         self.rankings += 1;
         for from in 0..self.nodes {
             for to in 0..self.nodes {
-                let place = self.place(from, to);
-                self.links[place].behind = match self.order {
+                let position = self.position(from, to);
+                self.links[position].behind = match self.order {
                     Order::Independent => Span::ZERO,
                     Order::SlowLink { from: slow, to: end, by } if (slow.0, end.0) == (from, to) => by,
                     Order::SlowLink { .. } => Span::ZERO,
@@ -262,13 +258,13 @@ impl Network {
     /// The links that currently have an additional delay, with that delay.
     pub fn ranked(&self) -> impl Iterator<Item = ((u8, u8), Span)> {
         let behind = self.links.iter().enumerate().filter(|(_, link)| link.behind > Span::ZERO);
-        behind.map(|(place, link)| (self.link(place as u16), link.behind))
+        behind.map(|(position, link)| (self.link(position as u16), link.behind))
     }
 
     /// Begins to block links, given as pairs of sender and receiver. A block that `clogs` delays messages instead of
     /// losing them.
     pub fn block(&mut self, id: BlockId, links: &[(u8, u8)], clogs: bool) {
-        let links = links.iter().map(|(from, to)| self.place(*from, *to) as u16).collect();
+        let links = links.iter().map(|(from, to)| self.position(*from, *to) as u16).collect();
         self.blocks.push(Block { id, clogs, there: false, links });
         self.set_active(id, true);
     }
@@ -302,8 +298,8 @@ impl Network {
         links.map(|link| self.link(*link))
     }
 
-    fn link(&self, place: u16) -> (u8, u8) {
-        ((place / u16::from(self.ends)) as u8, (place % u16::from(self.ends)) as u8)
+    fn link(&self, position: u16) -> (u8, u8) {
+        ((position / u16::from(self.ends)) as u8, (position % u16::from(self.ends)) as u8)
     }
 
     /// Ends one block, if it has not ended yet.
@@ -331,8 +327,8 @@ impl Network {
         for from in 0..self.ends {
             for to in 0..self.ends {
                 let client = from >= self.nodes || to >= self.nodes;
-                let place = self.place(from, to);
-                self.links[place].healed = client || nodes.contains(NodeId(from)) && nodes.contains(NodeId(to));
+                let position = self.position(from, to);
+                self.links[position].healed = client || nodes.contains(NodeId(from)) && nodes.contains(NodeId(to));
             }
         }
         for node in nodes.iter() {
@@ -342,7 +338,7 @@ impl Network {
         (self.members.queue, self.clients.queue) = (QUEUE_MAX, QUEUE_MAX);
     }
 
-    fn place(&self, from: u8, to: u8) -> usize {
+    fn position(&self, from: u8, to: u8) -> usize {
         usize::from(from) * usize::from(self.ends) + usize::from(to)
     }
 
@@ -351,8 +347,8 @@ impl Network {
     }
 
     /// The first matching override decides.
-    fn rule(&mut self, from: u8, to: u8, subject: Subject, used: &mut [bool]) -> Option<MessageFate> {
-        let mut fate = None;
+    fn rule(&mut self, from: u8, to: u8, subject: Subject, used: &mut [bool]) -> Option<Delivery> {
+        let mut effect = None;
         for rule in &mut self.rules {
             let matches = rule.from.is_none_or(|end| end == from)
                 && rule.to.is_none_or(|end| end == to)
@@ -361,13 +357,13 @@ impl Network {
                 && (rule.index.is_none() || rule.index == subject.index);
             if matches {
                 rule.seen += 1;
-                if fate.is_none() && rule.nth.is_none_or(|nth| nth == rule.seen) {
-                    used[rule.place] = true;
-                    fate = Some(rule.fate);
+                if effect.is_none() && rule.nth.is_none_or(|nth| nth == rule.seen) {
+                    used[rule.position] = true;
+                    effect = Some(rule.effect);
                 }
             }
         }
-        fate
+        effect
     }
 
     /// A single word that represents everything a decision about this message depends on.
@@ -385,17 +381,17 @@ impl Network {
         now: Time,
         (from, to): (u8, u8),
         key: u64,
-        fate: Option<MessageFate>,
+        effect: Option<Delivery>,
         counters: &mut Counters,
     ) -> Arrivals {
-        let (place, choose) = (self.place(from, to), self.choose);
-        let link = self.links[place];
+        let (position, choose) = (self.position(from, to), self.choose);
+        let link = self.links[position];
         let slow = if link.healed { Span::ZERO } else { self.extra(from) + self.extra(to) };
         let family = self.family(from, to).clone();
         let sound = link.healed;
         let chance = |chance: u32, stream| !sound && choose.chance(chance, stream, &[key]);
         let mut arrivals = Arrivals::default();
-        let lost = fate == Some(MessageFate::Drop) || fate.is_none() && chance(family.drop, Stream::Drop);
+        let lost = effect == Some(Delivery::Drop) || effect.is_none() && chance(family.drop, Stream::Drop);
         if lost {
             counters.count(Counter::MessagesDropped);
             return arrivals;
@@ -405,8 +401,8 @@ impl Network {
         let delay = choose.span(family.delay, Stream::Delay, &[key]) + slow + behind;
         let stream = from >= self.nodes || to >= self.nodes;
         let mut in_order = true;
-        let mut first = match fate {
-            Some(MessageFate::Delay(exactly)) => {
+        let mut first = match effect {
+            Some(Delivery::Delay(exactly)) => {
                 in_order = false;
                 now + exactly
             }
@@ -426,18 +422,18 @@ impl Network {
         if stream {
             first = link.last.max(first + late.unwrap_or(Span::ZERO));
             arrivals.times[0] = Some(first);
-            self.links[place].last = first;
+            self.links[position].last = first;
             return arrivals;
         }
         if in_order {
             first = link.last.max(first);
-            self.links[place].last = first;
+            self.links[position].last = first;
         }
         arrivals.times[0] = Some(first);
         if arrivals.damage.is_some() {
             return arrivals;
         }
-        if let Some(MessageFate::Duplicate(after)) = fate {
+        if let Some(Delivery::Duplicate(after)) = effect {
             counters.count(Counter::MessagesDuplicated);
             arrivals.times[1] = Some(now + after);
         } else if chance(family.duplicate, Stream::Duplicate) {

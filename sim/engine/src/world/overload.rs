@@ -8,7 +8,7 @@
 //! | `amplification` | a leader logs a large request once, and links carry a small multiple of the distinct bytes |
 //! | `memory` | no send buffer overflows, and under steady overload a leader queues a bounded time of work |
 //!
-//! They judge runs with a `load` in which no message is lost, late or repeated, and in which the only other lines
+//! They check runs with a `load` in which no message is lost, late or repeated, and in which the only other lines
 //! narrow a resource, crash a member, change the members or disconnect a client. After a crash the load is not alone
 //! any more, so `stability` and `goodput` end there. All times are in election timeouts, so that sizes and rates can
 //! be scaled.
@@ -180,7 +180,7 @@ fn has_room(Scenario { cluster, .. }: &Scenario) -> bool {
 }
 
 impl World {
-    fn judges_overload(&self) -> bool {
+    fn checks_overload(&self) -> bool {
         self.overload.applies && self.phase == Phase::Safety
     }
 
@@ -212,8 +212,8 @@ impl World {
     }
 
     /// An operation of a load, or a probe, has ended.
-    pub(super) fn see_end(&mut self, place: usize, done: bool) {
-        let Record { origin, request, .. } = &self.records[place];
+    pub(super) fn see_end(&mut self, position: usize, done: bool) {
+        let Record { origin, request, .. } = &self.records[position];
         if *origin == Origin::Load {
             self.overload.ended += request.len() as u64;
         } else if *origin == Origin::Probe
@@ -234,11 +234,11 @@ impl World {
     /// Whether nothing but load can have disturbed the cluster since it had a settled leader.
     fn is_load_alone(&self) -> bool {
         let Overload { is_loaded, has_crashed, office, .. } = &self.overload;
-        self.judges_overload() && *is_loaded && !has_crashed && office.is_some()
+        self.checks_overload() && *is_loaded && !has_crashed && office.is_some()
     }
 
     #[inline]
-    pub(super) fn judge_note(&mut self, id: NodeId, note: &Note) {
+    pub(super) fn verify_note(&mut self, id: NodeId, note: &Note) {
         if !self.overload.applies {
             return;
         }
@@ -268,7 +268,7 @@ impl World {
         let is_settled =
             |(office, at): (View, Time)| office.epoch() == view.epoch() && at + self.timeouts(1) < self.now();
         if self.overload.office.is_some_and(is_settled) {
-            self.judge_loss(|| format!("its leader ({id} reports \"{note}\")"));
+            self.check_loss(|| format!("its leader ({id} reports \"{note}\")"));
         }
     }
 
@@ -281,7 +281,7 @@ impl World {
     }
 
     /// The cluster loses something that load must not cost it.
-    pub(super) fn judge_loss(&mut self, what: impl FnOnce() -> String) {
+    pub(super) fn check_loss(&mut self, what: impl FnOnce() -> String) {
         if self.is_load_alone() {
             self.report_violation(Oracle::Stability, format!("load alone costs the cluster {}", what()));
         }
@@ -291,8 +291,8 @@ impl World {
 
     /// A member sends a message to another one.
     #[inline]
-    pub(super) fn judge_traffic(&mut self, from: NodeId, to: NodeId, message: &PeerMessage) {
-        if !self.judges_overload() {
+    pub(super) fn check_traffic(&mut self, from: NodeId, to: NodeId, message: &PeerMessage) {
+        if !self.checks_overload() {
             return;
         }
         match message {
@@ -320,8 +320,8 @@ impl World {
     }
 
     /// A client sends a request of this size. It may try each member, and each of them again after a refusal.
-    pub(super) fn judge_request(&mut self, bytes: u64) {
-        if self.judges_overload() && bytes >= LARGE {
+    pub(super) fn check_request(&mut self, bytes: u64) {
+        if self.checks_overload() && bytes >= LARGE {
             self.overload.asked += bytes;
             let Overload { asked, begun, has_crashed, .. } = self.overload;
             if !has_crashed && u64::from(self.scenario.workload.value) < LARGE / 8 && asked > 2 * COPIES * begun {
@@ -336,13 +336,13 @@ impl World {
     /// A frame does not fit into the send buffer of a link.
     pub(super) fn see_overflow(&mut self, (from, to): (u8, u8), held: u64, budget: u64) {
         self.outcome.counters.count(Counter::MessagesOverflowed);
-        if self.judges_overload() && from.max(to) < self.scenario.cluster.nodes {
+        if self.checks_overload() && from.max(to) < self.scenario.cluster.nodes {
             let text = format!("n{from} holds {held} bytes for n{to}; its send buffer takes {budget}");
             self.report_violation(Oracle::Memory, text);
         }
     }
 
-    fn judge_queue(&mut self, leader: NodeId, held: u64, rate: u64) {
+    fn check_queue(&mut self, leader: NodeId, held: u64, rate: u64) {
         self.outcome.checks.count(Oracle::Memory);
         let budget = bytes_in(self.timeouts(QUEUED), rate) + self.overload.load.2;
         if held > budget {
@@ -355,13 +355,13 @@ impl World {
 
     /// Samples the cluster, if it is time to.
     #[inline]
-    pub(super) fn judge_overload(&mut self) {
-        if self.overload.is_loaded && self.now() >= self.overload.next_sample && self.judges_overload() {
+    pub(super) fn check_overload(&mut self) {
+        if self.overload.is_loaded && self.now() >= self.overload.next_sample && self.checks_overload() {
             let interval = Span(self.timeouts(1).0 / SAMPLES);
             self.overload.next_sample = self.overload.next_sample.max(self.now() - interval) + interval;
             self.outcome.checks.count(Oracle::Stability);
-            self.judge_goodput(interval);
-            self.judge_resumption();
+            self.check_goodput(interval);
+            self.check_resumption();
         }
     }
 
@@ -381,7 +381,7 @@ impl World {
         members().map(rate_of).filter(has_quorum).max().filter(|rate| *rate < u64::MAX).unwrap_or(0)
     }
 
-    fn judge_goodput(&mut self, interval: Span) {
+    fn check_goodput(&mut self, interval: Span) {
         let (now, (end, offered, value), done) = (self.now(), self.overload.load, self.overload.done);
         let leader = self.resolve(Target::Leader, None).filter(|_| self.is_load_alone() && now < end);
         let limited = leader.map(|leader| (leader, self.bottleneck(leader)));
@@ -416,10 +416,10 @@ impl World {
             return self.report_violation(Oracle::Goodput, text);
         }
         // With delegates, a leader uses several links.
-        self.judge_queue(leader, standing, rate.max(moved * 1_000_000_000 / measured.0));
+        self.check_queue(leader, standing, rate.max(moved * 1_000_000_000 / measured.0));
     }
 
-    fn judge_resumption(&mut self) {
+    fn check_resumption(&mut self) {
         let now = self.now();
         let is_narrow = self.processes.iter().any(|it| it.impairment.bandwidth + it.impairment.throughput > 0);
         let running: NodeSet = self.processes.iter().filter(|it| it.runs()).map(|it| it.id).collect();

@@ -64,13 +64,13 @@ impl Plan {
         self.seen = recording.map_or(0, Recording::bits);
         self.waiting.clear();
         self.after.clear();
-        for (place, line) in lines.iter().enumerate() {
+        for (position, line) in lines.iter().enumerate() {
             match &line.condition {
                 Condition::At(_) => {}
                 Condition::Event(trigger) => {
-                    self.waiting.push(Waiting { line: place, trigger: trigger.clone(), seen: 0 });
+                    self.waiting.push(Waiting { line: position, trigger: trigger.clone(), seen: 0 });
                 }
-                Condition::After { client, operation } => self.after.push((*client, *operation, place)),
+                Condition::After { client, operation } => self.after.push((*client, *operation, position)),
             }
         }
         self.want();
@@ -145,7 +145,7 @@ fn matches(trigger: &Trigger, event: &ProtocolEvent, leads: bool) -> bool {
 
 /// The bit of one event kind.
 fn bit(event: EventKind) -> u128 {
-    1 << event.place()
+    1 << event.position()
 }
 
 #[cfg(test)]

@@ -4,8 +4,8 @@ use super::{
     clock::Clock,
     disk::SimDisk,
     event_queue::Handle,
-    item::{Item, Life},
     lying_disk::DiskVersion,
+    scheduled::{IncarnationNumber, Scheduled},
 };
 use crate::subject::AnyService;
 use iosdb_core::{
@@ -30,17 +30,17 @@ pub struct Process {
     pub disk: SimDisk,
     pub clock: Clock,
     /// The number of times it has been started.
-    pub life: Life,
+    pub incarnation: IncarnationNumber,
     /// The highest [level] of its program.
     pub level: u32,
     /// Whether it takes no input for now.
     pub paused: bool,
     /// Items that wait for the end of a pause.
-    pub held: Vec<Item>,
+    pub held: Vec<Scheduled>,
     /// The view that it leads, according to its own trace events.
     pub leading: Option<View>,
     /// For each peer, the incarnation to which its link is up.
-    pub links: Vec<Option<Life>>,
+    pub links: Vec<Option<IncarnationNumber>>,
     /// When it last handed over its leadership.
     pub handed_over: Option<Time>,
     /// The node's deadline after its latest step.
@@ -98,7 +98,7 @@ impl Process {
             node: None,
             disk: SimDisk::default(),
             clock: Clock::new(Time::ZERO, Time::ZERO, 0),
-            life: 0,
+            incarnation: 0,
             paused: false,
             held: Vec::new(),
             leading: None,

@@ -7,7 +7,7 @@
 //! In the middle of these runs, disks are also read without a seal, while their members go on. Such disks must not lead
 //! to a state, because the writes that follow would be missing in it.
 
-use super::{World, disk::Fate};
+use super::{World, disk::Persistence};
 use crate::{choice::Stream, coverage::Mark, ghost::Outcome, oracle::Oracle, scenario::Action, subject::AnyService};
 use iosdb_core::{
     ids::{NodeId, NodeSet},
@@ -39,9 +39,9 @@ impl World {
         if let Some(mut early) = self.read_early.take() {
             // Batches that were not chosen by then may have been replaced since, so only the result counts.
             while early.execute_next().is_some() {}
-            self.judge_result(early);
+            self.check_result(early);
         }
-        if !self.rebuilds() || !self.is_founded() {
+        if !self.rebuilds() || !self.is_bootstrapped() {
             return;
         }
         self.stop_all_disks();
@@ -57,7 +57,7 @@ impl World {
         let is_damaged = self.scenario.plan.iter().any(|line| matches!(line.action, Action::Rot(_)));
         let suffices = !is_damaged && self.budget.has_phase1_quorum(left.intersection(self.budget.core()));
         let recovery = self.read_disks(left);
-        self.judge_rebuilt(recovery, suffices);
+        self.check_rebuilt(recovery, suffices);
         if suffices {
             self.outcome.marks.insert(Mark::Rebuilt);
         }
@@ -68,12 +68,12 @@ impl World {
         let choose = self.choose;
         let is_power = choose.chance(500_000, Stream::Sample, &[5]);
         for process in &mut self.processes {
-            let is_lost = |words: [u64; 4]| choose.chance(500_000, Stream::WriteFate, &words);
+            let is_lost = |words: [u64; 4]| choose.chance(500_000, Stream::WriteEffect, &words);
             let id = process.id;
             if is_power {
-                process.disk.crash_power(|doubt| match is_lost(Self::doubt_words(id, doubt)) {
-                    true => Fate::Lost,
-                    false => Fate::Kept,
+                process.disk.crash_power(|unsynced| match is_lost(Self::unsynced_words(id, unsynced)) {
+                    true => Persistence::Lost,
+                    false => Persistence::Kept,
                 });
             } else {
                 process.disk.crash_process(|_, steps| steps);
@@ -101,7 +101,7 @@ impl World {
 
     /// Executes what sealed disks decide, and compares it with the past of the cluster. With `suffices`, they must hold
     /// everything.
-    fn judge_rebuilt(&mut self, mut recovery: Recovery<AnyService>, suffices: bool) {
+    fn check_rebuilt(&mut self, mut recovery: Recovery<AnyService>, suffices: bool) {
         self.outcome.checks.count(Oracle::Recovery);
         while let Some((index, digest)) = recovery.execute_next() {
             let state = recovery.state().expect("it has just executed a batch");
@@ -115,11 +115,11 @@ impl World {
             let text = "the disks that are left contain a phase 1 quorum, and do not decide everything".to_string();
             return self.report_violation(Oracle::Recovery, text);
         }
-        self.judge_result(recovery);
+        self.check_result(recovery);
     }
 
     /// A state that is given out as whole has everything that was chosen.
-    fn judge_result(&mut self, recovery: Recovery<AnyService>) {
+    fn check_result(&mut self, recovery: Recovery<AnyService>) {
         let (is_whole, chosen) = (recovery.is_whole(), self.ghost().chosen_prefix());
         if let Ok((state, _)) = recovery.finish()
             && is_whole

@@ -6,7 +6,7 @@
 //!
 //! A rate is in bytes per second, and zero means no limit. A scenario without limits never enters this code.
 
-use super::{World, bulk_lane::Lane, event_queue::Class, item::Item};
+use super::{World, bulk_lane::Lane, event_queue::Class, scheduled::Scheduled};
 use crate::scenario::{Action, Scenario};
 use iosdb_core::{
     ids::{NodeId, OpId},
@@ -54,12 +54,12 @@ pub(super) struct Resources {
 #[derive(Debug, Default)]
 struct Inbox {
     /// By the processor time that their sender has had when they are done, and then in order of arrival.
-    waiting: BTreeMap<(Span, u64), (Span, Item)>,
+    waiting: BTreeMap<(Span, u64), (Span, Scheduled)>,
     arrivals: u64,
     /// For each sender: the key of its latest message.
     shares: BTreeMap<u8, Span>,
     /// The message in progress, and its key.
-    current: Option<(Span, Item)>,
+    current: Option<(Span, Scheduled)>,
 }
 
 impl Resources {
@@ -128,32 +128,32 @@ impl World {
 
     /// Schedules the end of a disk operation that begins now: its bytes pass, and then its latency.
     pub(super) fn run_on_disk(&mut self, id: NodeId, op: OpId, latency: Span) {
-        let (mut passed, place) = (self.now(), usize::from(id.0));
+        let (mut passed, position) = (self.now(), usize::from(id.0));
         if self.resources.are_finite {
-            let action = self.processes[place].disk.under_way().find(|(other, _)| *other == op);
+            let action = self.processes[position].disk.under_way().find(|(other, _)| *other == op);
             let action = action.expect("it was submitted").1;
             let (bytes, is_snapshot) = (disk_bytes(action), matches!(action.file(), FileId::Snapshot(_)));
             if bytes > 0 {
-                passed = passed.max(self.resources.disks[place]) + time_for(bytes, self.throughput(id));
-                self.resources.disks[place] = passed;
+                passed = passed.max(self.resources.disks[position]) + time_for(bytes, self.throughput(id));
+                self.resources.disks[position] = passed;
             }
             if is_snapshot {
                 self.overload.see_snapshot_bytes(id, bytes);
             }
         }
-        let node = (id, self.processes[place].life);
-        self.queue.put(passed + latency, Class::Ready, Item::DiskDone { node, op });
+        let node = (id, self.processes[position].incarnation);
+        self.queue.put(passed + latency, Class::Ready, Scheduled::DiskDone { node, op });
     }
 
     /// Passes a message to a member as soon as its processor has had the time for it.
     #[inline]
-    pub(super) fn read(&mut self, from: u8, to: NodeId, item: Item) {
+    pub(super) fn read(&mut self, from: u8, to: NodeId, item: Scheduled) {
         if !self.scenario.processor.is_finite() || !self.processes[usize::from(to.0)].runs() {
             return self.hand_in(to, item);
         }
         let bytes = match &item {
-            Item::Deliver { message, .. } => message_bytes(message),
-            Item::Request { request, .. } => request_bytes(request),
+            Scheduled::Deliver { message, .. } => message_bytes(message),
+            Scheduled::Request { request, .. } => request_bytes(request),
             _ => 0,
         };
         let cost = self.scenario.processor.message + time_for(bytes, self.scenario.processor.throughput);
@@ -172,7 +172,7 @@ impl World {
         let inbox = &mut self.resources.processors[usize::from(id.0)];
         let Some(((key, _), (cost, item))) = inbox.waiting.pop_first() else { return inbox.shares.clear() };
         inbox.current = Some((key, item));
-        self.later(Some(cost), Item::Processed { node: (id, self.processes[usize::from(id.0)].life) });
+        self.later(Some(cost), Scheduled::Processed { node: (id, self.processes[usize::from(id.0)].incarnation) });
     }
 
     /// A processor is done with a message.

@@ -27,7 +27,7 @@ impl World {
     }
 
     /// Compares all answers with the model of the service, if it has one.
-    pub(super) fn judge_subject(&mut self, subject: &Subject) {
+    pub(super) fn check_subject(&mut self, subject: &Subject) {
         let executed = self.executed();
         let operations = self.history.operations().iter().zip(&self.records);
         let calls = operations.map(|(operation, record)| Call {
@@ -43,7 +43,7 @@ impl World {
             },
             is_refused: operation.outcome == history::Outcome::NotDone,
         });
-        if let Err(text) = subject.judge(&calls.collect::<Vec<_>>(), &executed) {
+        if let Err(text) = subject.check(&calls.collect::<Vec<_>>(), &executed) {
             self.report_violation(Oracle::Linearizability, text);
         }
     }

@@ -6,7 +6,7 @@ use crate::{
     generator::{Profile, generate},
     scenario::{Liveness, Workload},
 };
-use iosdb_checker::history::{Answer, Data, Marks, Outcome as Past, Verb};
+use iosdb_checker::history::{Answer, Data, Marks, Outcome as ChangeLog, Verb};
 use iosdb_core::{
     ids::{ClusterId, ConnectionId, DiskNonce, Incarnation, Index, Revision},
     interface::{DiskError, Fault, FileId},
@@ -302,7 +302,7 @@ fn a_full_disk_still_takes_writes_to_allocated_space() {
     // A leader without space for new entries steps down.
     let counters = filled("at 1200ms full leader for=2s");
     assert!(counters.get(ViewChanges) >= 2 && counters.get(Fenced) == 0);
-    // A member that is told to stop does not wait for space, and comes back when there is some.
+    // A member that is asked to stop does not wait for space, and comes back when there is some.
     let counters = filled("at 1200ms full n1 for=1500ms\nat 1900ms stop n1 for=300ms");
     assert!(counters.get(Stops) == 1 && counters.get(Restarts) > 0);
     // Each incarnation begins with a segment of its own, and waits for the space that it takes.
@@ -412,11 +412,11 @@ fn a_node_stops_itself_for_a_failed_disk_and_for_nothing_else() {
     {
         let (mut world, n0) = newborn();
         world.processes[0].failed = failed.then_some(None);
-        assert!(!world.perform(n0, world.processes[0].life, Output::Fence(fault)));
+        assert!(!world.perform(n0, world.processes[0].incarnation, Output::Fence(fault)));
         assert_eq!(found(&world), expected);
     }
     let (mut world, n0) = newborn();
-    world.perform(n0, world.processes[0].life, Output::Stopped);
+    world.perform(n0, world.processes[0].incarnation, Output::Stopped);
     assert_eq!(found(&world), Some(Oracle::Health));
 }
 
@@ -444,7 +444,7 @@ fn a_message_that_does_not_survive_its_encoding_is_found() {
         let hello =
             Hello { levels: (1, 1), node: n0, nonce, incarnation, founded, complete: false, genesis: 1, answer: true };
         let (to, message) = (NodeSet::only(NodeId(1)), PeerMessage::Hello(Box::new(hello)));
-        world.perform(n0, world.processes[0].life, Output::Send { to, message });
+        world.perform(n0, world.processes[0].incarnation, Output::Send { to, message });
         assert_eq!(found(&world), expected);
         assert_eq!(world.outcome.checks.get(Oracle::Encoding), 1);
     }
@@ -458,13 +458,13 @@ fn messages_of_clients_are_encoded_and_decoded_too() {
         let connected = || {
             let (mut world, n0) = newborn();
             world.encoder = Some(Encoder::default());
-            let node = (n0, world.processes[0].life);
+            let node = (n0, world.processes[0].incarnation);
             world.connections.push(Connection { client: (0, 1), endpoint: 0, node, broken: false, closed: false });
             (world, node, ConnectionId(0))
         };
-        let (mut world, (n0, life), connection) = connected();
+        let (mut world, (n0, incarnation), connection) = connected();
         let response = ClientResponse::Read { tag: 1, revision: Revision(1), payload: payload.clone() };
-        world.perform(n0, life, Output::Reply { connection, response });
+        world.perform(n0, incarnation, Output::Reply { connection, response });
         assert_eq!((found(&world), world.outcome.checks.get(Oracle::Encoding)), (expected, 1));
         let (mut world, _, connection) = connected();
         world.send_request(connection, ClientRequest::new(1, Body::Read { mode: ReadMode::Leader, payload }));
@@ -508,12 +508,12 @@ fn a_value_that_nobody_wrote_is_found_when_the_run_is_judged() {
         let data = |text: &str| Data(text.to_string().into());
         let put = world.history.invoke(1, 0, vec![Verb::Put { key: data("k"), value: data("a") }]);
         let answers = vec![Answer::Written { modified: Some(1) }];
-        world.history.end(2, put, Past::Done { revision: Some(1), answers });
+        world.history.end(2, put, ChangeLog::Done { revision: Some(1), answers });
         let get = world.history.invoke(3, 0, vec![Verb::Get { key: data("k") }]);
         let marks = Some(Marks { created: 1, modified: 1, version: 1 });
         let answers = vec![Answer::Value { value: data(value), marks }];
-        world.history.end(4, get, Past::Done { revision: Some(1), answers });
-        world.judge();
+        world.history.end(4, get, ChangeLog::Done { revision: Some(1), answers });
+        world.check_history();
         assert_eq!(found(&world), expected);
         assert_eq!(world.outcome.checks.get(Oracle::Linearizability), 1);
     }

@@ -2,9 +2,9 @@
 
 use super::{
     World,
-    item::{Item, Life},
     network::{Arrivals, BlockId},
     process::HELD_MAX,
+    scheduled::{IncarnationNumber, Scheduled},
     trace_event::{DiskWork, Loss, MessageId, TraceEvent},
 };
 use crate::scenario::{End, event::Subject};
@@ -63,7 +63,7 @@ impl World {
     }
 
     #[cold]
-    pub(super) fn trace_loss(&mut self, item: &Item, why: Loss) {
+    pub(super) fn trace_loss(&mut self, item: &Scheduled, why: Loss) {
         if let Some(message_id) = message_id_of(item) {
             self.trace(TraceEvent::Lost { message_id, why });
         }
@@ -71,7 +71,7 @@ impl World {
 
     /// An item arrives at a member.
     #[cold]
-    pub(super) fn trace_arrival(&mut self, to: NodeId, item: &Item) {
+    pub(super) fn trace_arrival(&mut self, to: NodeId, item: &Scheduled) {
         let Some(message_id) = message_id_of(item) else { return };
         let process = &self.processes[usize::from(to.0)];
         let event = match (process.runs(), process.paused, process.held.len() < HELD_MAX) {
@@ -85,17 +85,17 @@ impl World {
 
     /// An item arrives at a client.
     #[cold]
-    pub(super) fn trace_client_arrival(&mut self, name: u8, item: &Item) {
+    pub(super) fn trace_client_arrival(&mut self, name: u8, item: &Scheduled) {
         let client = &self.clients[usize::from(name)];
         let (paused, full) = (client.paused, client.held.len() >= HELD_MAX);
         match item {
-            Item::Response { message_id, .. } if paused && !full => {
+            Scheduled::Response { message_id, .. } if paused && !full => {
                 self.trace(TraceEvent::Held { message_id: *message_id })
             }
-            Item::Response { message_id, .. } if paused => {
+            Scheduled::Response { message_id, .. } if paused => {
                 self.trace(TraceEvent::Lost { message_id: *message_id, why: Loss::Full })
             }
-            Item::Response { message_id, connection, .. } => {
+            Scheduled::Response { message_id, connection, .. } => {
                 let there = self.endpoint_of(*connection).is_some();
                 let message_id = *message_id;
                 self.trace(if there {
@@ -104,7 +104,7 @@ impl World {
                     TraceEvent::Lost { message_id, why: Loss::Gone }
                 });
             }
-            Item::Broken { connection } if !paused && self.endpoint_of(*connection).is_some() => {
+            Scheduled::Broken { connection } if !paused && self.endpoint_of(*connection).is_some() => {
                 let node = self.connections[connection.0 as usize].node.0;
                 self.trace(TraceEvent::Broken { client: name, node });
             }
@@ -133,7 +133,7 @@ impl World {
     }
 
     #[cold]
-    pub(super) fn trace_write(&mut self, node: NodeId, life: Life, op: OpId, action: &DiskAction) {
+    pub(super) fn trace_write(&mut self, node: NodeId, incarnation: IncarnationNumber, op: OpId, action: &DiskAction) {
         let work = match action {
             DiskAction::Create { .. } | DiskAction::Reuse { .. } => DiskWork::Create,
             DiskAction::Write { .. } => DiskWork::Write,
@@ -145,7 +145,7 @@ impl World {
             _ => Vec::new(),
         };
         facts.retain(is_traced);
-        self.trace(TraceEvent::Written { node, life, op, file: action.file(), work, facts });
+        self.trace(TraceEvent::Written { node, incarnation, op, file: action.file(), work, facts });
     }
 
     #[cold]
@@ -188,7 +188,7 @@ impl World {
 
     /// An item waits on a clogged link.
     #[cold]
-    pub(super) fn trace_wait(&mut self, item: &Item) {
+    pub(super) fn trace_wait(&mut self, item: &Scheduled) {
         if let Some(message_id) = message_id_of(item) {
             self.trace(TraceEvent::Stuck { message_id });
         }
@@ -200,12 +200,12 @@ fn is_traced(fact: &Fact) -> bool {
     !matches!(fact, Fact::Slot { .. })
 }
 
-fn message_id_of(item: &Item) -> Option<MessageId> {
+fn message_id_of(item: &Scheduled) -> Option<MessageId> {
     match item {
-        Item::Deliver { message_id, .. }
-        | Item::Request { message_id, .. }
-        | Item::Response { message_id, .. }
-        | Item::HungUp { message_id, .. } => Some(*message_id),
+        Scheduled::Deliver { message_id, .. }
+        | Scheduled::Request { message_id, .. }
+        | Scheduled::Response { message_id, .. }
+        | Scheduled::HungUp { message_id, .. } => Some(*message_id),
         _ => None,
     }
 }

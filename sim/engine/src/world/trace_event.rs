@@ -14,12 +14,12 @@
 //!
 //! Written ──┬─> Synced, Durable              a disk operation succeeds,
 //!           ├─> SyncFailed                   fails,
-//!           └─> Crashed / Fenced / Stopped   or never ends; PowerLost reports the fate of unsynced writes
+//!           └─> Crashed / Fenced / Stopped   or never ends; PowerLost reports the outcome of unsynced writes
 //! ```
 //!
 //! Events are only constructed when a run is traced, and tracing never influences a run.
 
-use super::{disk::Aftermath, item::Life, network::BlockId};
+use super::{disk::CrashDamage, network::BlockId, scheduled::IncarnationNumber};
 use crate::{
     oracle::Violation,
     scenario::{Action, End, event::Subject, faults::Slow},
@@ -124,7 +124,7 @@ pub enum TraceEvent {
     Started {
         node: NodeId,
         /// The member's incarnation, from 1.
-        life: Life,
+        incarnation: IncarnationNumber,
     },
     /// A member refuses to start with the contents of its disk.
     Refused {
@@ -141,7 +141,7 @@ pub enum TraceEvent {
     /// The effect of a power loss on all unsynced writes. Follows `Crashed`.
     PowerLost {
         node: NodeId,
-        aftermath: Aftermath,
+        crash_damage: CrashDamage,
     },
     /// A member stopped itself because of a fault.
     Fenced {
@@ -195,7 +195,7 @@ pub enum TraceEvent {
     /// A disk operation was submitted: readable from now on, but not durable.
     Written {
         node: NodeId,
-        life: Life,
+        incarnation: IncarnationNumber,
         /// Unique within one incarnation.
         op: OpId,
         file: FileId,
@@ -206,13 +206,13 @@ pub enum TraceEvent {
     /// A disk operation succeeded; its writes are durable.
     Synced {
         node: NodeId,
-        life: Life,
+        incarnation: IncarnationNumber,
         op: OpId,
     },
     /// A disk operation failed.
     SyncFailed {
         node: NodeId,
-        life: Life,
+        incarnation: IncarnationNumber,
         op: OpId,
         error: DiskError,
     },

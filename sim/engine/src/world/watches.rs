@@ -5,7 +5,7 @@
 //! comparison covers all guarantees: order, no repetition, no gap, whole revisions, and no progress ahead of an event.
 //! The changes themselves must fit together: each one replaces the entry that the one before has written.
 
-use super::{World, claims::is_claim_key, event_queue::Class, item::Item, tellers::is_of_tellers};
+use super::{World, bank::is_bank_key, claims::is_claim_key, event_queue::Class, scheduled::Scheduled};
 use crate::{choice::Stream, oracle::Oracle, outcome::Counter};
 use bytes::Bytes;
 use iosdb_checker::history::{self, LeftOut};
@@ -24,7 +24,7 @@ const CONSUMES_WITHIN: Span = Span::millis(20);
 
 /// The changes of the store, as the first member that executed them reports them.
 #[derive(Debug)]
-pub struct Past {
+pub struct ChangeLog {
     changes: Vec<Change>,
     /// The first revision that is not recorded.
     next: Revision,
@@ -81,7 +81,7 @@ pub enum WatchStep {
     End { watch: WatchId },
 }
 
-impl Default for Past {
+impl Default for ChangeLog {
     fn default() -> Self {
         Self {
             changes: Vec::new(),
@@ -93,7 +93,7 @@ impl Default for Past {
     }
 }
 
-impl Past {
+impl ChangeLog {
     /// The cluster begins with an empty store at a later revision.
     pub fn begin(&mut self, revision: Revision) {
         self.gaps.push((self.next, revision));
@@ -108,7 +108,7 @@ impl Past {
             let version = before.as_ref().map_or(0, |before| before.marks.version) + 1;
             change.before == before && (change.deleted || change.after.marks.version == version)
         });
-        if is_claim_key(&change.after.key) || is_of_tellers(&change.after.key) {
+        if is_claim_key(&change.after.key) || is_bank_key(&change.after.key) {
             self.left_out.add(history::store::changes(change.revision), change.before.is_some(), !change.deleted);
         }
         self.changes.push(change);
@@ -160,7 +160,7 @@ impl World {
     #[inline]
     pub(super) fn record_changes(&mut self, id: NodeId) {
         let workload = &self.scenario.workload;
-        if workload.watches > 0 || workload.lockers > 0 || workload.tellers > 0 {
+        if workload.watches > 0 || workload.lockers > 0 || workload.bank_clients > 0 {
             while let Some(events) = self.new_changes(id) {
                 self.record_events(id, &events);
             }
@@ -196,16 +196,16 @@ impl World {
 
     /// Lets a new client process begin its watches.
     pub(super) fn begin_watches(&mut self, name: u8) {
-        let life = self.clients[usize::from(name)].life;
+        let incarnation = self.clients[usize::from(name)].incarnation;
         for number in 0..self.scenario.workload.watches {
-            let words = [u64::from(name), u64::from(life), u64::from(number)];
+            let words = [u64::from(name), u64::from(incarnation), u64::from(number)];
             let at = self.now() + self.choose.span((Span::ZERO, Span(self.scenario.run.0 / 2)), Stream::Watch, &words);
             // Some watches begin at the first revision, some later, and some wait for a revision that is not there yet.
             let from = Revision(self.choose.between(0, 40, Stream::Watch, &[words[0], words[1], words[2], 1]));
             self.queue.put(
                 at,
                 Class::Ready,
-                Item::Watch { client: (name, life), step: WatchStep::Begin { number, from } },
+                Scheduled::Watch { client: (name, incarnation), step: WatchStep::Begin { number, from } },
             );
         }
     }
@@ -233,7 +233,7 @@ impl World {
     pub(super) fn check_events(&mut self, name: u8, watch: WatchId, next: Revision, payload: &Bytes) {
         self.outcome.checks.count(Oracle::Watch);
         let client = &mut self.clients[usize::from(name)];
-        let life = client.life;
+        let incarnation = client.incarnation;
         let Some(SimWatch { request, next: reached }) = client.watches.get_mut(&watch) else {
             let text = format!("c{name} gets events of {watch:?}, which it has ended");
             return self.report_violation(Oracle::Watch, text);
@@ -261,20 +261,20 @@ impl World {
             false => WatchStep::Consume { watch, bytes: payload.len() },
         };
         let at = self.now() + self.choose.span((Span::ZERO, CONSUMES_WITHIN), Stream::Watch, &words);
-        self.queue.put(at, Class::Ready, Item::Watch { client: (name, life), step });
+        self.queue.put(at, Class::Ready, Scheduled::Watch { client: (name, incarnation), step });
     }
 
     /// A watch has ended. That is right only if the events it lacks are compacted; then the client begins anew.
     pub(super) fn watch_ended(&mut self, name: u8, watch: WatchId, why: &WatchEnd) {
         let client = &mut self.clients[usize::from(name)];
-        let life = client.life;
+        let incarnation = client.incarnation;
         let Some(SimWatch { next, .. }) = client.watches.remove(&watch) else { return };
         match why {
             WatchEnd::Refused(Refusal::Compacted { oldest }) if *oldest > next && *oldest <= self.past.next => {
                 self.outcome.counters.count(Counter::WatchesCompacted);
                 let step = WatchStep::Begin { number: watch.0 as u8, from: *oldest };
                 let at = self.now() + CONSUMES_WITHIN;
-                self.queue.put(at, Class::Ready, Item::Watch { client: (name, life), step });
+                self.queue.put(at, Class::Ready, Scheduled::Watch { client: (name, incarnation), step });
             }
             WatchEnd::Closed => {}
             WatchEnd::Refused(refusal) => {

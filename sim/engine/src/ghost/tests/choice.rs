@@ -63,8 +63,8 @@ fn treating_a_batch_as_committed_before_it_is_chosen_is_found() {
             play.sends(N2, PeerMessage::Entries { nonce: (Incarnation(1), 1), leading: None, entries });
         },
         |play, number| {
-            let told = PromiseEntry { committed: true, ..entry(1, Some((View::ZERO, number))) };
-            play.promises(N2, View::ZERO, vec![told]);
+            let reported = PromiseEntry { committed: true, ..entry(1, Some((View::ZERO, number))) };
+            play.promises(N2, View::ZERO, vec![reported]);
         },
     ];
     for take in takes {
@@ -234,7 +234,7 @@ fn a_read_at_a_participant_whose_leader_was_not_confirmed_after_it_arrived_is_fo
     let ack = || PeerMessage::HeartbeatAck { view, round: 1, incomplete_until: None, checkpoint: None };
     let index = |index| PeerMessage::ReadIndex { nonce: (Incarnation(1), 1), index };
     // Whether the leader is followed after the read arrived at n2, then which member sends which read index.
-    for (followed, teller, told, good) in [
+    for (followed, bank_client, reported, good) in [
         (true, N0, Some(Index::ZERO), true),
         (false, N0, Some(Index::ZERO), false),
         (true, N1, Some(Index::ZERO), false),
@@ -246,7 +246,7 @@ fn a_read_at_a_participant_whose_leader_was_not_confirmed_after_it_arrived_is_fo
         if followed {
             play.sends(N1, ack());
         }
-        play.ghost.sent(play.now, teller, NodeSet::only(N2), &index(told));
+        play.ghost.sent(play.now, bank_client, NodeSet::only(N2), &index(reported));
         play.ghost.replied(play.now, N2, connection, &answer);
         if good { play.fine() } else { play.found(Oracle::Read, "") }
     }
@@ -257,7 +257,7 @@ fn a_participant_read_that_asked_too_few_or_sees_too_little_is_found() {
     let connection = ConnectionId(3);
     let read = ClientRequest::new(5, Body::Read { mode: ReadMode::Participant, payload: "".into() });
     let answer = ClientResponse::Read { tag: 5, revision: Revision(0), payload: "".into() };
-    let told = |high| {
+    let reported = |high| {
         let (nonce, high, commit_index, view) = ((Incarnation(1), 1), Index(high), Index::ZERO, view(1, N0));
         PeerMessage::HighWater { nonce, high, commit_index, view }
     };
@@ -272,14 +272,14 @@ fn a_participant_read_that_asked_too_few_or_sees_too_little_is_found() {
         let mut play = Play::led(N0, N1, 1);
         play.chooses(1, 1);
         play.applies(N0, 1, 1, Span::ZERO, 0);
-        let tell = |play: &mut Play, teller: Option<(NodeId, u64)>| {
-            if let Some((node, high)) = teller {
-                play.ghost.sent(play.now, node, NodeSet::only(N2), &told(high));
+        let narrate = |play: &mut Play, bank_client: Option<(NodeId, u64)>| {
+            if let Some((node, high)) = bank_client {
+                play.ghost.sent(play.now, node, NodeSet::only(N2), &reported(high));
             }
         };
-        tell(&mut play, before);
+        narrate(&mut play, before);
         play.ghost.asked(N2, connection, &read);
-        tell(&mut play, after);
+        narrate(&mut play, after);
         if executes {
             play.applies(N2, 1, 1, Span::ZERO, 0);
         }

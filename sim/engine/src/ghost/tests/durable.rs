@@ -307,10 +307,10 @@ fn a_member_with_an_incomplete_log_says_so_and_sends_no_high_water() {
     play.found(Oracle::Read, "although it has lost records");
 
     let mut play = incomplete();
-    let told = || Promise { loss: true, ..promise(view(1, N0), Vec::new()) };
-    play.sends(N1, PeerMessage::Promise(Box::new(told())));
+    let reported = || Promise { loss: true, ..promise(view(1, N0), Vec::new()) };
+    play.sends(N1, PeerMessage::Promise(Box::new(reported())));
     play.fine();
-    play.sends(N1, PeerMessage::Promise(Box::new(Promise { loss: false, ..told() })));
+    play.sends(N1, PeerMessage::Promise(Box::new(Promise { loss: false, ..reported() })));
     play.found(Oracle::Recovery, "although it has lost records");
 }
 

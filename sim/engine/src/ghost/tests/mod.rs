@@ -81,7 +81,7 @@ impl Play {
         play
     }
 
-    fn elect(&mut self, leader: NodeId, follower: NodeId, round: u64, told: Vec<PromiseEntry>) {
+    fn elect(&mut self, leader: NodeId, follower: NodeId, round: u64, reported: Vec<PromiseEntry>) {
         let view = view(round, leader);
         self.note(leader, Note::Promised { view });
         self.identity(leader, view, 1);
@@ -89,7 +89,7 @@ impl Play {
         self.sends(leader, PeerMessage::Prepare { view, from: Index(1) });
         self.note(follower, Note::Promised { view });
         self.identity(follower, view, 1);
-        self.promises(follower, view, told);
+        self.promises(follower, view, reported);
         self.note(leader, Note::Leading { view, recovered: Index::ZERO });
         self.note(leader, Note::WindowOpened { view, commit_index: Index::ZERO });
     }

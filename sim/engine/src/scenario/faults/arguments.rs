@@ -13,7 +13,7 @@ use iosdb_core::{
 };
 use std::fmt;
 
-/// True if the whole machine loses power, which puts unsynced writes in doubt. False if only the process dies; the page
+/// True if the whole machine loses power, which may lose unsynced writes. False if only the process dies; the page
 /// cache then survives.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Power(pub bool);
@@ -47,8 +47,8 @@ impl Argument for Sides {
     }
 
     fn write(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (place, group) in self.groups.iter().enumerate() {
-            f.write_str(if place == 0 { "" } else { " |" })?;
+        for (position, group) in self.groups.iter().enumerate() {
+            f.write_str(if position == 0 { "" } else { " |" })?;
             group.iter().try_for_each(|end| write!(f, " {end}"))?;
         }
         f.write_str(if self.oneway { " oneway" } else { "" })

@@ -23,7 +23,7 @@ impl Settings {
     const KEYS: [&'static str; 8] =
         ["quorum", "window", "lease", "session_ttl", "history_bytes", "index_exclusivity", "implicit_commit", "level"];
 
-    /// The configuration of a cluster that was founded with other settings.
+    /// The configuration of a cluster that was bootstrapped with other settings.
     fn applied_to(&self, cluster: &Cluster) -> Result<Configuration, String> {
         let mut draft = cluster.configuration()?.draft().clone();
         self.values.iter().for_each(|setting| setting.apply(&mut draft));
@@ -111,7 +111,7 @@ impl Argument for Retry {
 }
 
 impl Scenario {
-    /// The configuration that the cluster is founded with, and one for each change in the plan.
+    /// The configuration that the cluster is bootstrapped with, and one for each change in the plan.
     pub fn configurations(&self) -> Result<Vec<Configuration>, String> {
         let changes = self.plan.iter().filter_map(|line| match &line.action {
             Action::Change(Change { settings, .. }) | Action::Reconfigure(Reconfigure { settings, .. }) => {

@@ -97,7 +97,7 @@ faults! {
     /// graph) are lists of links.
     "cut" Cut { links: Vec<(End, End)>, lasting: Lasting }
     /// Messages on these links wait, including those already under way, and arrive in order and all at once when the
-    /// clog ends. New connections and the news of broken ones are not affected.
+    /// clog ends. New connections and the notice of broken ones are not affected.
     "clog" Clog { links: Vec<(End, End)>, lasting: Lasting }
     /// Ends every partition, isolation, cut and clog.
     "heal" Heal {}
@@ -120,7 +120,7 @@ faults! {
     /// index, a keyed random choice selects the record.
     "rot" Rot { node: Target, part: RotPart, index: Option<Index>, damage: Damage }
     /// The machine loses power and its disk loses everything. The node must refuse to start from then on, so it cannot
-    /// be in the core. Without `disk beyond=on` this has no effect before the cluster is founded.
+    /// be in the core. Without `disk beyond=on` this has no effect before the cluster is bootstrapped.
     "wipe" WipeDisk { node: NodeId }
     /// From now on the disk reports syncs that it does not perform, and a power loss in this incarnation of the node
     /// undoes everything since. Only allowed while every two quorums that must intersect have another member in common.

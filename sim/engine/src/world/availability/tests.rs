@@ -37,22 +37,22 @@ fn service(world: &mut World, id: NodeId) -> &mut Service {
 const IN_A_CORE: [Case; 4] = [
     ("nobody has led", |world, now, _, _| {
         world.availability.office.1 = Time::ZERO;
-        world.judge_leadership(now, &[]);
+        world.check_leadership(now, &[]);
     }),
     ("has not followed its leader", |world, now, _, other| {
         service(world, other).followed = Time::ZERO;
         let others: Vec<Status> = statuses(world).filter(|status| status.node != other).collect();
-        world.judge_leadership(now, &others);
+        world.check_leadership(now, &others);
     }),
     ("but n0 has refused every Command", |world, now, _, _| {
         service(world, NodeId(0)).refusals[0] = Some(Refusals { first: Time::ZERO, last: now });
         world.availability.asked(NodeId(0), OPERATOR, &QUESTION, now);
         let response = ClientResponse::Refused { request: RequestKey::Tag(9), refusal: Refusal::NotReady };
-        world.judge_answer(NodeId(0), OPERATOR, &response);
+        world.check_answer(NodeId(0), OPERATOR, &response);
     }),
     ("has not answered a request", |world, now, leader, _| {
         world.availability.asked(leader, OPERATOR, &QUESTION, Time::ZERO);
-        world.judge_answers(now);
+        world.check_answers(now);
     }),
 ];
 
@@ -78,7 +78,7 @@ fn without_a_core_only_a_leader_may_let_requests_wait() {
     let now = world.now();
     (0..3).for_each(|id| world.availability.disturb(NodeId(id), now));
     world.availability.asked(other, OPERATOR, &QUESTION, Time::ZERO);
-    world.judge_answers(now);
+    world.check_answers(now);
     let found = world.outcome.violation.take().expect("nobody answers");
     assert!(found.text.contains("does not lead, but has not answered"), "{found}");
 }
@@ -89,7 +89,7 @@ fn a_leader_that_cannot_serve_is_replaced_if_others_can() {
     let now = world.now();
     world.availability.disturb(leader, now);
     world.availability.asked(leader, OPERATOR, &QUESTION, Time::ZERO);
-    world.judge_answers(now);
+    world.check_answers(now);
     let found = world.outcome.violation.take().expect("nobody answers");
     assert!(found.text.contains("cannot serve, but others can"), "{found}");
 }

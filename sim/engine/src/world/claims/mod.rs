@@ -10,7 +10,7 @@ mod tests;
 
 pub use checks::ClaimLog;
 
-use super::{Phase, World, clock::Clock, event_queue::Class, item::Item, trace_event::TraceEvent};
+use super::{Phase, World, clock::Clock, event_queue::Class, scheduled::Scheduled, trace_event::TraceEvent};
 use crate::{
     choice::Stream,
     coverage::{Mark, sometimes},
@@ -152,9 +152,9 @@ impl World {
     }
 
     fn put_claim(&mut self, name: u8, after: Span, step: ClaimStep) {
-        let client = (name, self.clients[usize::from(name)].life);
+        let client = (name, self.clients[usize::from(name)].incarnation);
         let at = self.now() + after;
-        self.queue.put(at, Class::Ready, Item::Claim { client, step: Box::new(step) });
+        self.queue.put(at, Class::Ready, Scheduled::Claim { client, step: Box::new(step) });
     }
 
     /// Whether a client's output belongs to a recipe. If so, the recipe gets it as its next input.
@@ -298,7 +298,7 @@ impl World {
                 sometimes!(self.outcome, ClaimGivenUp, end == End::GivenUp);
                 // The leases of other claims may be shorter than any answer takes.
                 if end == End::Lost && self.scenario.workload.lease > Span::ZERO {
-                    self.judge_loss(|| format!("the lease of c{name}"));
+                    self.check_loss(|| format!("the lease of c{name}"));
                 }
                 self.recipes(name).claim.as_mut().expect("observers are not released").ended = Some(clock.at(now));
                 self.stop_holding(name);
@@ -324,7 +324,7 @@ impl World {
     /// The application learns that it holds its claim. `holding.until` is in simulated time.
     fn hold(&mut self, name: u8, id: u64, holding: Holding) {
         let workload = &self.scenario.workload;
-        let (kind, compacts) = (workload.claim, workload.claim_faults && workload.tellers == 0);
+        let (kind, compacts) = (workload.claim, workload.claim_faults && workload.bank_clients == 0);
         let guard = holding.fence.clone().filter(|_| kind.permits() == 1);
         let (fence, word) = (holding.fence.clone(), holding.fence.as_ref().map_or(id, |fence| fence.token.0));
         if self.check_holder(name, holding) {

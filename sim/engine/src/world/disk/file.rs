@@ -1,6 +1,6 @@
 //! One simulated file: durable bytes, unsynced writes, and the effect of a power loss on them.
 
-use super::{Aftermath, Doubt, Fate, SECTOR};
+use super::{CrashDamage, Persistence, SECTOR, UnsyncedWrite};
 use crate::world::extents::Extents;
 use bytes::Bytes;
 use iosdb_core::interface::FileId;
@@ -9,7 +9,7 @@ use iosdb_core::interface::FileId;
 #[derive(Clone, Debug)]
 pub(super) struct Unsynced {
     pub(super) nth: u32,
-    pub(super) life: u32,
+    pub(super) incarnation: u32,
     pub(super) offset: u64,
     pub(super) bytes: Bytes,
     /// A sync over it failed. The page cache then marks it clean, so no later sync writes it.
@@ -22,9 +22,9 @@ pub(super) enum Entry {
     /// The entry is durable.
     Durable,
     /// Created in the page cache only: a power loss may remove the file.
-    Fresh { nth: u32, life: u32 },
+    Fresh { nth: u32, incarnation: u32 },
     /// Removed in the page cache only: a power loss may restore the file.
-    Gone { nth: u32, life: u32 },
+    Gone { nth: u32, incarnation: u32 },
 }
 
 /// The state of one file on disk.
@@ -55,42 +55,47 @@ impl File {
     }
 
     /// Applies a power loss.
-    pub(super) fn settle(&mut self, fate: &mut impl FnMut(Doubt) -> Fate, aftermath: &mut Aftermath) {
+    pub(super) fn settle(
+        &mut self,
+        effect: &mut impl FnMut(UnsyncedWrite) -> Persistence,
+        crash_damage: &mut CrashDamage,
+    ) {
         let mut lost_earlier = false;
         for write in std::mem::take(&mut self.unsynced) {
-            let doubt = Doubt { nth: write.nth, life: write.life, file: self.id, offset: write.offset };
-            match fate(doubt) {
-                Fate::Lost => {
-                    aftermath.lost += 1;
+            let unsynced =
+                UnsyncedWrite { nth: write.nth, incarnation: write.incarnation, file: self.id, offset: write.offset };
+            match effect(unsynced) {
+                Persistence::Lost => {
+                    crash_damage.lost += 1;
                     lost_earlier = true;
                 }
-                Fate::Kept => {
-                    aftermath.reordered |= lost_earlier;
-                    aftermath.kept += 1;
+                Persistence::Kept => {
+                    crash_damage.reordered |= lost_earlier;
+                    crash_damage.kept += 1;
                     self.store(write.offset, write.bytes);
                 }
-                Fate::Torn(bits) => {
-                    aftermath.torn += 1;
+                Persistence::Torn(bits) => {
+                    crash_damage.torn += 1;
                     self.tear(write.offset, &write.bytes, bits);
                 }
             }
         }
-        let (nth, life) = match self.entry {
+        let (nth, incarnation) = match self.entry {
             Entry::Durable => return,
-            Entry::Fresh { nth, life } | Entry::Gone { nth, life } => (nth, life),
+            Entry::Fresh { nth, incarnation } | Entry::Gone { nth, incarnation } => (nth, incarnation),
         };
-        let fate = fate(Doubt { nth, life, file: self.id, offset: u64::MAX });
+        let effect = effect(UnsyncedWrite { nth, incarnation, file: self.id, offset: u64::MAX });
         match self.entry {
-            Entry::Fresh { .. } => match fate {
-                Fate::Lost => {
-                    aftermath.entries += 1;
+            Entry::Fresh { .. } => match effect {
+                Persistence::Lost => {
+                    crash_damage.entries += 1;
                     return;
                 }
                 // The entry survived without the size: the size is synced together with the content or not at all.
-                Fate::Torn(bits) => self.cut(bits % (self.size + 1)),
-                Fate::Kept => {}
+                Persistence::Torn(bits) => self.cut(bits % (self.size + 1)),
+                Persistence::Kept => {}
             },
-            _ if fate == Fate::Lost => aftermath.entries += 1,
+            _ if effect == Persistence::Lost => crash_damage.entries += 1,
             _ => return,
         }
         self.entry = Entry::Durable;
@@ -104,13 +109,13 @@ impl File {
         }
         let end = offset + bytes.len() as u64;
         let mut at = offset;
-        let mut place = 1;
+        let mut position = 1;
         while at < end {
             let next = ((at / SECTOR + 1) * SECTOR).min(end);
-            if bits >> (place % 63 + 1) & 1 == 1 {
+            if bits >> (position % 63 + 1) & 1 == 1 {
                 self.store(at, bytes.slice((at - offset) as usize..(next - offset) as usize));
             }
-            (at, place) = (next, place + 1);
+            (at, position) = (next, position + 1);
         }
     }
 

@@ -19,8 +19,8 @@ fn write(disk: &mut SimDisk, op: u64, offset: u64, content: Bytes) {
     submit(disk, op, 1, DiskAction::Write { file: SEGMENT, writes: vec![(offset, content)] });
 }
 
-fn submit(disk: &mut SimDisk, op: u64, life: u32, action: DiskAction) -> bool {
-    disk.submit(OpId(op), life, action, Span::millis(op))
+fn submit(disk: &mut SimDisk, op: u64, incarnation: u32, action: DiskAction) -> bool {
+    disk.submit(OpId(op), incarnation, action, Span::millis(op))
 }
 
 fn seen(disk: &mut SimDisk, offset: u64) -> u8 {
@@ -29,12 +29,12 @@ fn seen(disk: &mut SimDisk, offset: u64) -> u8 {
 
 #[test]
 fn completed_writes_survive_a_power_loss_and_each_other_write_has_its_own_fate() {
-    for (fate, expected) in [(Fate::Lost, 0), (Fate::Kept, b'b')] {
+    for (effect, expected) in [(Persistence::Lost, 0), (Persistence::Kept, b'b')] {
         let mut disk = with_segment();
         write(&mut disk, 1, 100, bytes(b'a', 10));
         assert_eq!(disk.complete(OpId(1)).1, None);
         write(&mut disk, 2, 200, bytes(b'b', 10));
-        disk.crash_power(|_| fate);
+        disk.crash_power(|_| effect);
         assert_eq!((seen(&mut disk, 0), seen(&mut disk, 100), seen(&mut disk, 200)), (b'h', b'a', expected));
     }
 }
@@ -45,8 +45,8 @@ fn a_process_crash_keeps_unsynced_writes_until_the_power_goes() {
     write(&mut disk, 1, 100, bytes(b'a', 10));
     disk.crash_process(|_, steps| steps);
     assert_eq!(seen(&mut disk, 100), b'a', "the page cache still has it");
-    let aftermath = disk.crash_power(|_| Fate::Lost);
-    assert_eq!((seen(&mut disk, 100), aftermath.lost), (0, 1), "but nothing ever synced it");
+    let crash_damage = disk.crash_power(|_| Persistence::Lost);
+    assert_eq!((seen(&mut disk, 100), crash_damage.lost), (0, 1), "but nothing ever synced it");
 }
 
 #[test]
@@ -56,7 +56,7 @@ fn a_later_sync_of_the_file_covers_writes_of_an_earlier_incarnation() {
     disk.crash_process(|_, steps| steps);
     write(&mut disk, 2, 200, bytes(b'b', 10));
     disk.complete(OpId(2));
-    disk.crash_power(|_| Fate::Lost);
+    disk.crash_power(|_| Persistence::Lost);
     assert_eq!((seen(&mut disk, 100), seen(&mut disk, 200)), (b'a', b'b'));
 }
 
@@ -73,7 +73,7 @@ fn after_a_failed_sync_the_bytes_are_readable_and_no_later_sync_writes_them() {
     assert_eq!((seen(&mut disk, 100), seen(&mut disk, 105)), (b'a', b'c'), "the newer bytes lie on top");
     write(&mut disk, 4, 300, bytes(b'd', 10));
     disk.fail(OpId(4));
-    disk.crash_power(|_| Fate::Lost);
+    disk.crash_power(|_| Persistence::Lost);
     assert_eq!(seen(&mut disk, 300), 0);
 }
 
@@ -98,28 +98,30 @@ fn operations_on_one_file_wait_for_each_other_and_those_that_wait_are_never_writ
     assert!(!runs);
     let runs = submit(&mut disk, 3, 1, DiskAction::Remove { file: FileId::Segment(9) });
     assert!(runs, "another file is free");
-    disk.crash_power(|_| Fate::Kept);
+    disk.crash_power(|_| Persistence::Kept);
     assert_eq!((seen(&mut disk, 100), seen(&mut disk, 200)), (b'a', 0));
 }
 
 #[test]
 fn a_created_file_may_vanish_or_be_short_and_a_removed_one_may_come_back() {
     let second = FileId::Segment(2);
-    for (fate, expected) in [(Fate::Lost, None), (Fate::Torn(7), Some(7)), (Fate::Kept, Some(SIZE))] {
+    for (effect, expected) in
+        [(Persistence::Lost, None), (Persistence::Torn(7), Some(7)), (Persistence::Kept, Some(SIZE))]
+    {
         let mut disk = with_segment();
         submit(&mut disk, 1, 1, DiskAction::Create { file: second, size: SIZE, head: bytes(b'x', 8) });
         disk.crash_process(|_, steps| steps);
         assert_eq!(disk.files().unwrap(), [(SEGMENT, SIZE), (second, SIZE)]);
-        disk.crash_power(|doubt| if doubt.offset == u64::MAX { fate } else { Fate::Kept });
+        disk.crash_power(|unsynced| if unsynced.offset == u64::MAX { effect } else { Persistence::Kept });
         let found = disk.files().unwrap().into_iter().find(|file| file.0 == second).map(|file| file.1);
         assert_eq!(found, expected);
     }
-    for (fate, there) in [(Fate::Lost, true), (Fate::Kept, false)] {
+    for (effect, there) in [(Persistence::Lost, true), (Persistence::Kept, false)] {
         let mut disk = with_segment();
         submit(&mut disk, 1, 1, DiskAction::Remove { file: SEGMENT });
         disk.crash_process(|_, steps| steps);
         assert_eq!(disk.files().unwrap(), []);
-        disk.crash_power(|_| fate);
+        disk.crash_power(|_| effect);
         assert_eq!(disk.files().unwrap().len() == 1, there);
     }
 }
@@ -131,7 +133,7 @@ fn the_end_of_any_creation_makes_the_entries_of_its_directory_durable() {
     disk.crash_process(|_, _| 1);
     submit(&mut disk, 2, 2, DiskAction::Create { file: FileId::Segment(3), size: SIZE, head: Bytes::new() });
     disk.complete(OpId(2));
-    disk.crash_power(|_| Fate::Lost);
+    disk.crash_power(|_| Persistence::Lost);
     assert_eq!(disk.files().unwrap().len(), 3);
 }
 
@@ -141,7 +143,7 @@ fn a_torn_write_leaves_a_prefix_or_a_set_of_sectors_and_nothing_else() {
     for bits in 0..512 {
         let mut disk = with_segment();
         write(&mut disk, 1, 500, bytes(b'a', 2000));
-        disk.crash_power(|_| Fate::Torn(bits));
+        disk.crash_power(|_| Persistence::Torn(bits));
         let after = disk.read(SEGMENT, 0, SIZE as usize).unwrap();
         assert!(after[16..500].iter().chain(&after[2500..]).all(|byte| *byte == 0), "only its own range is touched");
         let content = &after[500..2500];
@@ -182,13 +184,13 @@ fn only_a_power_loss_reveals_a_lying_disk() {
         disk.complete(OpId(2));
         assert_eq!((seen(&mut disk, 0), disk.lies()), (2, true));
         if power {
-            disk.crash_power(|_| Fate::Kept);
+            disk.crash_power(|_| Persistence::Kept);
         } else {
             disk.crash_process(|_, steps| steps);
             disk.come_true();
         }
         assert_eq!((seen(&mut disk, 0), disk.lies()), (if power { 1 } else { 2 }, false));
-        disk.crash_power(|_| Fate::Lost);
+        disk.crash_power(|_| Persistence::Lost);
         assert_eq!(seen(&mut disk, 0), if power { 1 } else { 2 }, "the completed write is durable");
     }
 }
@@ -204,6 +206,6 @@ fn a_copy_contains_all_readable_data_and_restoring_it_replaces_the_whole_disk() 
     disk.apply_now(DiskAction::Create { file: FileId::Segment(2), size: SIZE, head: bytes(b'n', 16) });
     disk.restore();
     assert_eq!((seen(&mut disk, 0), disk.files().unwrap()), (1, vec![(SEGMENT, SIZE)]));
-    disk.crash_power(|_| Fate::Lost);
+    disk.crash_power(|_| Persistence::Lost);
     assert_eq!(seen(&mut disk, 0), 1, "copying the directory syncs it");
 }

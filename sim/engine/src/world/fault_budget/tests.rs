@@ -137,10 +137,10 @@ fn a_record_never_loses_its_body_under_a_blank_slot() {
 fn no_sector_is_lost_that_may_hold_a_record_without_a_slot() {
     let mut budget = budget(QuorumSpec::Majority, &[]);
     let last = *budget.disks[0].records.last().expect("n0 has accepted something");
-    budget.disks[0].records.push(Place { index: Index(2), slot: None, ..last });
+    budget.disks[0].records.push(RecordLocation { index: Index(2), slot: None, ..last });
     assert_eq!(try_rot(&mut budget, 0, RotPart::Body, Damage::Unreadable), "nothing");
     assert_eq!(try_rot(&mut budget, 0, RotPart::Body, Damage::Bit), "done");
-    budget.disks[0].records[1] = Place { index: Index(2), slot_blank: true, ..last };
+    budget.disks[0].records[1] = RecordLocation { index: Index(2), slot_blank: true, ..last };
     assert_eq!(try_rot(&mut budget, 0, RotPart::Body, Damage::Unreadable), "nothing");
     budget.disks[0].records.pop();
     assert_eq!(try_rot(&mut budget, 0, RotPart::Body, Damage::Unreadable), "done");
@@ -197,7 +197,7 @@ fn a_node_that_reports_itself_complete_is_clean_again() {
 fn with_eager_seals_a_record_may_rot_once_it_is_acknowledged() {
     let mut budget = budget(QuorumSpec::Majority, &[]);
     budget.disks[0].records[0].slot = None;
-    let Place { view, index, .. } = budget.disks[0].records[0];
+    let RecordLocation { view, index, .. } = budget.disks[0].records[0];
     budget.acknowledged(N0, view, index);
     assert_eq!(try_rot(&mut budget, 0, RotPart::Body, Damage::Bit), "nothing", "seals are lazy");
     budget.eager = true;

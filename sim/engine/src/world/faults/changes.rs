@@ -8,7 +8,7 @@ use crate::{
         Target,
         faults::{Change, Reconfigure, Settings},
     },
-    world::{World, item::Item},
+    world::{World, scheduled::Scheduled},
 };
 use iosdb_core::{
     configuration::{self, Configuration},
@@ -33,7 +33,7 @@ impl Fault for Reconfigure {
         }
         world.ask_to_set(Target::Leader, &self.settings);
         let occurrence = Occurrence { nth: occurrence.nth + 1, ..occurrence };
-        world.later(Some(self.retry.every), Item::Fault { occurrence, begins: true });
+        world.later(Some(self.retry.every), Scheduled::Fault { occurrence, begins: true });
         true
     }
 }

@@ -8,7 +8,7 @@ use crate::{
     world::{
         World,
         event_queue::Class,
-        item::Item,
+        scheduled::Scheduled,
         trace_event::{FaultText, TraceEvent},
     },
 };
@@ -87,12 +87,12 @@ impl World {
         let now = self.now();
         let process = &mut self.processes[usize::from(id.0)];
         if mem::replace(&mut process.impairment.blocked, blocked) != blocked {
-            let news = Item::DiskBlocked { node: (id, process.life), blocked };
+            let event = Scheduled::DiskBlocked { node: (id, process.incarnation), blocked };
             // In the queue it would overtake older news, if the pause ends at this instant.
             if process.paused {
-                process.held.push(news);
+                process.held.push(event);
             } else {
-                self.queue.put(now, Class::Ready, news);
+                self.queue.put(now, Class::Ready, event);
             }
         }
     }
@@ -102,7 +102,7 @@ impl Fault for WipeDisk {
     /// Rule 4 of the fault budget must allow it.
     fn begin(&self, world: &mut World, _: Occurrence) -> bool {
         let node = self.node;
-        if !world.budget.may_wipe(node, world.is_founded()) {
+        if !world.budget.may_wipe(node, world.is_bootstrapped()) {
             world.outcome.counters.count(Counter::RotRefused);
             return false;
         }

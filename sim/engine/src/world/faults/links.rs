@@ -58,8 +58,8 @@ impl Fault for Partition {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
         let Sides { groups, oneway } = &self.sides;
         let mut links = Vec::new();
-        for (place, group) in groups.iter().enumerate() {
-            for to in groups[place + 1..].iter().flatten() {
+        for (position, group) in groups.iter().enumerate() {
+            for to in groups[position + 1..].iter().flatten() {
                 for from in group {
                     links.push((*from, *to));
                     links.extend((!oneway).then_some((*to, *from)));

@@ -7,7 +7,7 @@ use crate::{
         Operation, Verb,
         faults::{Load, Narrow, Slow, Writes},
     },
-    world::{World, client::Origin, item::Item, trace_event::FaultText},
+    world::{World, client::Origin, scheduled::Scheduled, trace_event::FaultText},
 };
 use iosdb_core::{ids::NodeId, time::Span};
 
@@ -26,7 +26,7 @@ impl Fault for Load {
             world.see_load(self.writes);
         }
         if nth + 1 < writes {
-            let next = Item::Fault { occurrence: Occurrence { nth: nth + 1, ..occurrence }, begins: true };
+            let next = Scheduled::Fault { occurrence: Occurrence { nth: nth + 1, ..occurrence }, begins: true };
             world.later(Some(Span(over.0 / u64::from(writes))), next);
         }
         let others = u32::from(world.scenario.cluster.clients) - 1;

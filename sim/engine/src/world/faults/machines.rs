@@ -76,7 +76,7 @@ impl Fault for Pause {
     }
 
     fn end(&self, world: &mut World, occurrence: Occurrence, _: bool) -> bool {
-        if occurrence.is_same_life(world) {
+        if occurrence.is_same_incarnation(world) {
             world.resume(occurrence.node());
         }
         true

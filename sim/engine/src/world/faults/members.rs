@@ -10,7 +10,7 @@ use crate::{
         Target,
         faults::{Members, Replace},
     },
-    world::{World, item::Item, lying_disk::DiskVersion, trace_event::FaultText},
+    world::{World, lying_disk::DiskVersion, scheduled::Scheduled, trace_event::FaultText},
 };
 use iosdb_core::{
     ids::{Epoch, NodeId, NodeSet},
@@ -27,7 +27,7 @@ impl Fault for Replace {
     /// Rule 4 of the fault budget must allow it.
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
         if occurrence.nth == 0 || !world.has_joined(self.node) {
-            return world.budget.may_wipe(self.node, world.is_founded()) && world.join(self.node);
+            return world.budget.may_wipe(self.node, world.is_bootstrapped()) && world.join(self.node);
         }
         if let Some(roster) = world.roster_of(Target::Leader) {
             world.ask_to_edit(&roster, &Edit { replace: NodeSet::only(self.node), ..Edit::default() }, false);
@@ -80,13 +80,13 @@ impl World {
         let founded = self.processes.iter().find_map(|process| process.node.as_ref()?.roster().founded);
         let Some(founded) = founded else { return false };
         if !self.crash(id, true, Some(JOINS_AFTER)) {
-            let life = self.processes[usize::from(id.0)].life;
-            self.later(Some(JOINS_AFTER), Item::Start { node: id, life });
+            let incarnation = self.processes[usize::from(id.0)].incarnation;
+            self.later(Some(JOINS_AFTER), Scheduled::Start { node: id, incarnation });
         }
         let process = &mut self.processes[usize::from(id.0)];
         process.disk.wipe();
         (process.copied, process.disk_version, process.is_spare) = (None, DiskVersion::Current, false);
-        let word = |half| self.choose.u64(Stream::DiskNonce, &[u64::from(id.0), half, u64::from(process.life)]);
+        let word = |half| self.choose.u64(Stream::DiskNonce, &[u64::from(id.0), half, u64::from(process.incarnation)]);
         let random = u128::from(word(0)) << 64 | u128::from(word(1));
         self.budget.joins(id);
         let configuration = &self.config.as_ref().expect("set before any node starts").configuration;
@@ -113,10 +113,10 @@ impl World {
         self.budget.removed(id);
         self.processes[usize::from(id.0)].is_spare = true;
         self.outcome.marks.insert(Mark::MemberLeft);
-        let founders = self.scenario.cluster.founders();
+        let initial_members = self.scenario.cluster.initial_members();
         let is_gone = |id: &NodeId| self.processes[usize::from(id.0)].is_spare || self.has_joined(*id);
-        let are_gone = founders.len() > 1 && founders.iter().all(is_gone);
-        sometimes!(self.outcome, AllFoundersLeft, are_gone);
+        let are_gone = initial_members.len() > 1 && initial_members.iter().all(is_gone);
+        sometimes!(self.outcome, AllInitialMembersLeft, are_gone);
     }
 
     /// The machine that a client reaches at the address of `id`. Operators let the name of a removed member stand for

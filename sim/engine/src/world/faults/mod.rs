@@ -17,7 +17,7 @@ mod operators;
 use super::{
     Phase, World,
     client::Origin,
-    item::{Item, Life},
+    scheduled::{IncarnationNumber, Scheduled},
     trace_event::{FaultText, TraceEvent},
 };
 use crate::scenario::Action;
@@ -42,7 +42,7 @@ pub struct Occurrence {
     /// The position of its line in the plan.
     pub line: usize,
     /// The member that the fault applies to, and its incarnation at that moment; `None` if the fault has no target.
-    target: Option<(NodeId, Life)>,
+    target: Option<(NodeId, IncarnationNumber)>,
     /// How many times the fault has begun before.
     pub nth: u32,
 }
@@ -53,8 +53,8 @@ impl Occurrence {
     }
 
     /// Whether the member has not restarted since the fault began.
-    fn is_same_life(self, world: &World) -> bool {
-        self.target.is_some_and(|(node, life)| world.processes[usize::from(node.0)].life == life)
+    fn is_same_incarnation(self, world: &World) -> bool {
+        self.target.is_some_and(|(node, incarnation)| world.processes[usize::from(node.0)].incarnation == incarnation)
     }
 }
 
@@ -135,14 +135,14 @@ impl World {
     }
 
     fn begin_fault(&mut self, action: &Action, occurrence: Occurrence) -> bool {
-        let target = occurrence.target.map(|(node, _)| (node, self.processes[usize::from(node.0)].life));
+        let target = occurrence.target.map(|(node, _)| (node, self.processes[usize::from(node.0)].incarnation));
         let occurrence = Occurrence { target, ..occurrence };
         self.disturb_target(occurrence);
         let Some(fault) = behaviour(action) else { return false };
         let changed = fault.begin(self, occurrence);
         if changed {
             let time = action.lasting().and_then(|lasting| lasting.time);
-            self.later(time, Item::Fault { occurrence, begins: false });
+            self.later(time, Scheduled::Fault { occurrence, begins: false });
         }
         changed
     }
@@ -166,7 +166,7 @@ impl World {
         {
             self.later(
                 Some(flap.gap),
-                Item::Fault { occurrence: Occurrence { nth: occurrence.nth + 1, ..occurrence }, begins: true },
+                Scheduled::Fault { occurrence: Occurrence { nth: occurrence.nth + 1, ..occurrence }, begins: true },
             );
         }
     }

@@ -134,16 +134,16 @@ fn a_link_holds_as_many_as_it_may_while_the_safety_phase_lasts() {
 #[test]
 fn the_first_matching_override_decides_and_counts_its_matches() {
     let mut scenario = scenario();
-    let rule = |nth, fate| Override::Message {
+    let rule = |nth, effect| Override::Message {
         from: Some(End::Node(NodeId(0))),
         to: None,
         kind: Some(MessageKind::Accept),
         view: None,
         index: None,
         nth,
-        fate,
+        effect,
     };
-    scenario.overrides = vec![rule(Some(2), MessageFate::Drop), rule(None, MessageFate::Duplicate(Span::millis(500)))];
+    scenario.overrides = vec![rule(Some(2), Delivery::Drop), rule(None, Delivery::Duplicate(Span::millis(500)))];
     let mut network = network(&scenario);
     let mut used = [false; 2];
     let mut counters = Counters::default();
@@ -155,7 +155,7 @@ fn the_first_matching_override_decides_and_counts_its_matches() {
 #[test]
 fn a_link_holds_so_many_messages_and_no_more() {
     let mut network = network(&scenario());
-    for index in 0..u64::from(LINK_MAX) {
+    for index in 0..u64::from(QUEUE_MAX) {
         assert_eq!(send(&mut network, 0, (0, 1), index).len(), 1);
     }
     assert!(send(&mut network, 0, (0, 1), 9).is_empty());

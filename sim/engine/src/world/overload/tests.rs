@@ -29,7 +29,7 @@ fn stand_still(world: &mut World, timeouts: u64, mut each: impl FnMut(&mut World
         while world.queue.take(next).is_some() {}
         world.queue.skip_to(next);
         each(world);
-        world.judge_overload();
+        world.check_overload();
     }
 }
 
@@ -49,7 +49,7 @@ fn an_election_is_a_violation_unless_a_member_has_crashed() {
         if crashes {
             world.crash(N1, false, None);
         }
-        world.judge_note(N0, &Note::Candidate { view: View { round: 9, node: N0 } });
+        world.verify_note(N0, &Note::Candidate { view: View { round: 9, node: N0 } });
         assert_eq!(found(&world), verdict);
     }
 }
@@ -80,7 +80,7 @@ fn service_must_resume_after_twice_the_time_of_the_backlog() {
 fn a_request_must_not_be_logged_twice_nor_sent_again_and_again() {
     let after = |times: &[u64]| {
         let mut world = loaded();
-        times.iter().for_each(|time| world.judge_traffic(N0, N1, &accept(*time)));
+        times.iter().for_each(|time| world.check_traffic(N0, N1, &accept(*time)));
         found(&world)
     };
     assert_eq!(after(&[1, 1]), None);

@@ -1,7 +1,7 @@
 //! Formats trace events as lines of text.
 
 use super::{DiskWork, Loss, MessageId, TraceEvent};
-use crate::{scenario::argument::Keyword, world::disk::Aftermath};
+use crate::{scenario::argument::Keyword, world::disk::CrashDamage};
 use iosdb_checker::history::{Answer, Outcome};
 use iosdb_core::{journal::Fact, time::Span};
 use std::fmt;
@@ -90,11 +90,11 @@ impl TraceEvent {
 
     fn write_member(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            TraceEvent::Started { node, life } => write!(f, "{node} starts (start number {life})"),
+            TraceEvent::Started { node, incarnation } => write!(f, "{node} starts (start number {incarnation})"),
             TraceEvent::Refused { node, why } => write!(f, "{node} refuses to start: {why}"),
             TraceEvent::Crashed { node, power: true } => write!(f, "{node} loses power"),
             TraceEvent::Crashed { node, power: false } => write!(f, "{node} crashes, its machine does not"),
-            TraceEvent::PowerLost { node, aftermath: Aftermath { lost, kept, torn, .. } } => {
+            TraceEvent::PowerLost { node, crash_damage: CrashDamage { lost, kept, torn, .. } } => {
                 write!(f, "{node} unsynced writes: {lost} lost, {kept} kept, {torn} torn")
             }
             TraceEvent::Fenced { node, fault } => write!(f, "{node} stops itself: {fault}"),
@@ -190,8 +190,8 @@ impl fmt::Display for Reply<'_> {
             Outcome::Unknown => return f.write_str("unknown"),
             Outcome::Done { revision, answers } => (revision, answers),
         };
-        for (place, answer) in answers.iter().enumerate() {
-            f.write_str(if place == 0 { "" } else { "; " })?;
+        for (position, answer) in answers.iter().enumerate() {
+            f.write_str(if position == 0 { "" } else { "; " })?;
             match answer {
                 Answer::Value { value, .. } => write!(f, "{value}")?,
                 Answer::Missing => f.write_str("nothing there")?,
@@ -204,7 +204,7 @@ impl fmt::Display for Reply<'_> {
                 Answer::Swapped { .. } => f.write_str("swapped")?,
                 Answer::NotSwapped { .. } => f.write_str("not as expected")?,
                 Answer::Error(why) => write!(f, "refused: {why}")?,
-                Answer::Untold => f.write_str("done")?,
+                Answer::Unrecorded => f.write_str("done")?,
             }
         }
         revision.map_or(Ok(()), |revision| write!(f, " @ revision {revision}"))

@@ -1,4 +1,4 @@
-//! The essence of a node: the part of its state that decides what it does next.
+//! The canonical form of a node: the part of its state that decides what it does next.
 //!
 //! Two paths often lead to nodes that differ only in clocks, counters and file positions. The search treats them as one
 //! state, or it would never end. The node's fields are private, but it prints itself (`Debug`). That text is reduced:
@@ -30,7 +30,7 @@ pub const DROPPED: &[(&str, &str)] = &[
     ("grants", "only for leases, which are not explored"),
     ("agreed", "only for the founding"),
     ("round", "counts heartbeats, and their answers are not explored"),
-    ("grown", "a sum over the whole life, only for snapshots by size, which are off"),
+    ("grown", "a sum over the whole incarnation, only for snapshots by size, which are off"),
 ];
 /// Fields that only decide what the journal writes. They do not matter once no crash can follow.
 const DROPPED_IF_CALM: &[&str] = &["recorded_commit_index", "promise_ticket"];
@@ -41,7 +41,7 @@ const RESENT_MAX: u64 = 4;
 const STALLS_MAX: u64 = 2;
 
 /// Reduces the text of a node whose clock shows `now`. `calm` says that no crash can follow.
-pub fn essence(text: &str, now: Time, calm: bool) -> String {
+pub fn canonical_form(text: &str, now: Time, calm: bool) -> String {
     let journal = text.find("journal: Journal {").map_or("", |start| &text[start..start + value(&text[start..])]);
     let durable = (number(journal, "synced"), number(journal, "durable"));
     Reader { now, calm, journal, durable }.reduce(text)
@@ -57,8 +57,8 @@ struct Reader<'a> {
 
 impl Reader<'_> {
     fn reduce(&self, text: &str) -> String {
-        let mut essence = String::with_capacity(text.len() / 2);
-        // Everything up to `copied` is in the essence, or left out.
+        let mut canonical_form = String::with_capacity(text.len() / 2);
+        // Everything up to `copied` is in the canonical form, or left out.
         let (mut at, mut copied) = (0, 0);
         let bytes = text.as_bytes();
         let is_word = |at: usize| bytes.get(at).is_some_and(|byte| byte.is_ascii_alphanumeric() || *byte == b'_');
@@ -78,11 +78,11 @@ impl Reader<'_> {
             if is_field || word == "Ticket" {
                 at += value(&text[at..]);
             }
-            essence.push_str(&text[copied..start]);
-            essence.push_str(&instead);
+            canonical_form.push_str(&text[copied..start]);
+            canonical_form.push_str(&instead);
             copied = at;
         }
-        essence + &text[copied..]
+        canonical_form + &text[copied..]
     }
 
     /// What a word and its value are replaced by, if not by themselves.
@@ -115,18 +115,18 @@ impl Reader<'_> {
     /// Messages that wait for the disk. A repeated one adds nothing.
     fn withheld(&self, text: &str) -> String {
         let mut effects: Vec<&str> = Vec::new();
-        let mut essence = String::new();
+        let mut canonical_form = String::new();
         let mut rest = text.find('[').map_or("", |start| &text[start + 1..]);
         while rest.starts_with('(') {
             let (element, after) = rest.split_at(value(rest));
             let effect = element.split_once("}, ").map_or(element, |(_, effect)| effect);
             if !effects.contains(&effect) {
                 effects.push(effect);
-                essence.push_str(&self.reduce(element));
+                canonical_form.push_str(&self.reduce(element));
             }
             rest = after.strip_prefix(", ").unwrap_or_default();
         }
-        essence
+        canonical_form
     }
 }
 

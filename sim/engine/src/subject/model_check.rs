@@ -20,7 +20,7 @@ pub(crate) struct Call<'a> {
     pub ended: u64,
     /// The reply, if the client got one.
     pub reply: Option<&'a [u8]>,
-    /// Whether the client was told that the request never takes effect.
+    /// Whether the client learned that the request never takes effect.
     pub is_refused: bool,
 }
 
@@ -34,14 +34,14 @@ pub(crate) trait Model {
 
 impl Subject {
     /// Compares all answers with the model. `executed` has the positions of the writes that took effect, in log order.
-    pub fn judge(&self, calls: &[Call], executed: &[usize]) -> Result<(), String> {
+    pub fn check(&self, calls: &[Call], executed: &[usize]) -> Result<(), String> {
         check_order(calls, executed)?;
         let Some(model) = &self.model else { return Ok(()) };
         let mut model = model();
         let mut reads = Reads::new(calls, executed);
         reads.answer(&*model, 0)?;
-        for (count, place) in (1..).zip(executed) {
-            let call = &calls[*place];
+        for (count, position) in (1..).zip(executed) {
+            let call = &calls[*position];
             let expected = model.write(call.request);
             // A repeated request may get the brief form of its reply.
             let brief = |reply: &[u8]| {
@@ -61,9 +61,9 @@ impl Subject {
 /// Checks that exactly the right writes took effect, in an order that their clients could observe.
 fn check_order(calls: &[Call], executed: &[usize]) -> Result<(), String> {
     let mut latest: Option<&Call> = None;
-    for call in executed.iter().map(|place| &calls[*place]) {
+    for call in executed.iter().map(|position| &calls[*position]) {
         if call.is_refused {
-            return Err(format!("{call} took effect, and its client was told that it never would"));
+            return Err(format!("{call} took effect, and its client learned that it never would"));
         }
         if let Some(before) = latest.filter(|before| call.ended < before.began) {
             return Err(format!("{call} had ended before {before} began, and took effect after it"));
@@ -71,7 +71,8 @@ fn check_order(calls: &[Call], executed: &[usize]) -> Result<(), String> {
         latest = latest.into_iter().chain([call]).max_by_key(|call| call.began);
     }
     let executed: BTreeSet<usize> = executed.iter().copied().collect();
-    let is_lost = |(place, call): &(usize, &Call)| !call.is_read && call.reply.is_some() && !executed.contains(place);
+    let is_lost =
+        |(position, call): &(usize, &Call)| !call.is_read && call.reply.is_some() && !executed.contains(position);
     match calls.iter().enumerate().find(is_lost) {
         Some((_, call)) => Err(format!("{call} was answered, and never took effect")),
         None => Ok(()),
@@ -92,7 +93,7 @@ struct Read<'a> {
 
 impl<'a> Reads<'a> {
     fn new(calls: &'a [Call], executed: &[usize]) -> Self {
-        let writes = || (1..).zip(executed.iter().map(|place| &calls[*place]));
+        let writes = || (1..).zip(executed.iter().map(|position| &calls[*position]));
         let read = |call: &'a Call<'a>| Read {
             call,
             from: writes().filter(|(_, write)| write.ended < call.began).map(|(count, _)| count).max().unwrap_or(0),

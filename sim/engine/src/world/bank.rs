@@ -7,7 +7,7 @@
 //!   then and no longer.
 //! - A read at an earlier revision returns the accounts as they were at that revision.
 
-use super::{Phase, World, event_queue::Class, item::Item};
+use super::{Phase, World, event_queue::Class, scheduled::Scheduled};
 use crate::{choice::Stream, oracle::Oracle, outcome::Counter};
 use iosdb_core::{
     client::{Ask, ClientInput, ClientOutput, OperationId, Outcome},
@@ -29,14 +29,14 @@ const FIRST: u64 = 1 << 60;
 /// The maximum number of requests of a client.
 const REQUESTS: u64 = 40;
 
-/// Whether only tellers change this key.
-pub fn is_of_tellers(key: &[u8]) -> bool {
+/// Whether only bank clients change this key.
+pub fn is_bank_key(key: &[u8]) -> bool {
     key.starts_with(ACCOUNTS) || key.starts_with(PAIRS)
 }
 
 /// The progress of a client that moves money.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Teller {
+pub struct BankClient {
     /// The number of requests, over all incarnations.
     begun: u64,
     /// The revision at which the last request reads, if it does.
@@ -120,18 +120,18 @@ fn time_left(store: &Store, lease: LeaseId) -> Option<Span> {
 impl World {
     /// Lets a new client process take part.
     pub(super) fn begin_transfers(&mut self, name: u8) {
-        if name < self.scenario.workload.tellers {
+        if name < self.scenario.workload.bank_clients {
             self.transfer_later(name);
         }
     }
 
     fn transfer_later(&mut self, name: u8) {
         let client = &mut self.clients[usize::from(name)];
-        client.teller.begun += 1;
-        let (life, begun) = (client.life, client.teller.begun);
+        client.bank_client.begun += 1;
+        let (incarnation, begun) = (client.incarnation, client.bank_client.begun);
         if begun <= REQUESTS {
             let pause = self.choose.span((Span::ZERO, Span::millis(40)), Stream::Transfer, &[u64::from(name), begun]);
-            self.queue.put(self.now() + pause, Class::Ready, Item::Transfer { client: (name, life) });
+            self.queue.put(self.now() + pause, Class::Ready, Scheduled::Transfer { client: (name, incarnation) });
         }
     }
 
@@ -142,14 +142,14 @@ impl World {
         }
         let (now, latest) = (self.now(), self.past.latest());
         let client = &mut self.clients[usize::from(name)];
-        let (number, choose) = (client.teller.begun, self.choose);
+        let (number, choose) = (client.bank_client.begun, self.choose);
         let draw = |low, high, what| choose.between(low, high, Stream::Transfer, &[u64::from(name), number, what]);
         let [from, to] = [0, draw(1, 3, 0)].map(|by| format!("account/{}", (draw(0, 3, 1) + by) % 4).into_bytes());
         let by = draw(1, 100, 2) as i64;
         let withdraw = Operation::Increment { key: &from, by: -by };
-        client.teller.at = None;
+        client.bank_client.at = None;
         let kind = if latest < Revision(2) { 0 } else { draw(0, 9, 3) };
-        let granted = client.teller.lease.take();
+        let granted = client.bank_client.lease.take();
         let request = match (granted, kind) {
             (Some(lease), _) => {
                 let keys = ["a", "b"].map(|half| format!("pair/{lease}/{half}").into_bytes());
@@ -160,19 +160,19 @@ impl World {
             (_, 4..6) => encode(&[withdraw, Operation::put_with_lease(&to, b"1", LeaseId(FIRST - 1))]),
             (_, 6) => {
                 let lease = LeaseId(FIRST + (u64::from(name) << 32) + number);
-                client.teller.lease = Some(lease);
+                client.bank_client.lease = Some(lease);
                 encode(&[Operation::Grant { lease, ttl: Span::millis(draw(100, 1000, 4)) }])
             }
             _ => {
                 // A restored cluster has no revision before its first change either.
                 let back = (iosdb_checker::history::store::changes(latest) - 1).min(100);
                 let at = Revision(draw(latest.0 - back, latest.0, 5));
-                client.teller.at = Some(at);
+                client.bank_client.at = Some(at);
                 let mut end = Vec::new();
                 encode(&[Operation::Range(Range { at, ..Range::new(Keys::with_prefix(ACCOUNTS, b"", &mut end)) })])
             }
         };
-        let ask = if client.teller.at.is_some() { Ask::Read(ReadMode::Leader) } else { Ask::Write };
+        let ask = if client.bank_client.at.is_some() { Ask::Read(ReadMode::Leader) } else { Ask::Write };
         let deadline = now + self.scenario.cluster.client_deadline;
         let payload = request.expect("the request is valid");
         let is_urgent = iosdb_store::is_refresh(&payload);
@@ -192,7 +192,7 @@ impl World {
         if operation.0 < FIRST {
             return false;
         }
-        if let (Some(at), Outcome::Done { reply, .. }) = (self.clients[usize::from(name)].teller.at, outcome) {
+        if let (Some(at), Outcome::Done { reply, .. }) = (self.clients[usize::from(name)].bank_client.at, outcome) {
             self.outcome.checks.count(Oracle::Transaction);
             let reply = Reply::decode(reply);
             let is_right = match &reply {
@@ -216,7 +216,7 @@ impl World {
 
     /// Checks changes that this member is the first to execute. `events` contains all changes of each revision in it.
     pub(super) fn check_ledger(&mut self, id: NodeId, events: &[u8]) {
-        if self.scenario.workload.tellers == 0 {
+        if self.scenario.workload.bank_clients == 0 {
             return;
         }
         let mut events = List::<Event<'_>>::new(events).items().peekable();

@@ -14,11 +14,11 @@ use iosdb_core::{
 impl World {
     pub(super) fn format(&mut self, configuration: &Configuration) {
         let state = self.scenario.cluster.restored.then(|| self.backup(configuration));
-        for place in 0..self.processes.len() {
-            let id = self.processes[place].id;
+        for position in 0..self.processes.len() {
+            let id = self.processes[position].id;
             let is_spare = !configuration.members().contains(&id);
             let actions = if is_spare { Vec::new() } else { self.formatting(id, configuration, state.as_ref()) };
-            let process = &mut self.processes[place];
+            let process = &mut self.processes[position];
             process.is_spare = is_spare;
             for action in actions {
                 self.budget.durable(id, &action);
@@ -44,7 +44,7 @@ impl World {
     /// The time of day on the machine of a member. The clocks are up to weeks apart, and change with each
     /// restart. All show a whole number of distances, which histories leave out.
     pub(super) fn time_of_day(&self, id: NodeId) -> Input {
-        let words = [u64::from(id.0), 2, u64::from(self.processes[usize::from(id.0)].life)];
+        let words = [u64::from(id.0), 2, u64::from(self.processes[usize::from(id.0)].incarnation)];
         let distances = self.choose.between(418_000, 419_000, Stream::DiskNonce, &words);
         Input::TimeOfDay { unix_ns: (distances * DISTANCE + 1) * 1000 }
     }

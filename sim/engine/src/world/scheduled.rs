@@ -12,11 +12,11 @@ use iosdb_core::{
 
 /// An incarnation of a member or of a client's process, counted from 1. An item for an earlier incarnation is stale and
 /// has no effect.
-pub type Life = u32;
+pub type IncarnationNumber = u32;
 
 /// One scheduled event.
 #[derive(Clone, Debug)]
-pub enum Item {
+pub enum Scheduled {
     /// A message between members arrives, at whichever incarnation of the receiver is running.
     Deliver {
         from: NodeId,
@@ -40,7 +40,7 @@ pub enum Item {
     /// A client asks for a connection.
     Connect {
         /// The client and its incarnation.
-        client: (u8, Life),
+        client: (u8, IncarnationNumber),
         /// The index of the address that it connects to.
         endpoint: usize,
         /// The number of the attempt, so that a late answer to an earlier one is recognised.
@@ -48,10 +48,10 @@ pub enum Item {
         /// The member that the client expects at that address.
         node: NodeId,
     },
-    /// The answer to [`Item::Connect`].
+    /// The answer to [`Scheduled::Connect`].
     ConnectAnswered {
         /// The client and its incarnation.
-        client: (u8, Life),
+        client: (u8, IncarnationNumber),
         endpoint: usize,
         attempt: u32,
         /// `None` if the connection was refused.
@@ -79,9 +79,9 @@ pub enum Item {
     /// A member learns that its link to a peer works or is broken.
     Link {
         /// The member that learns it, and its incarnation.
-        node: (NodeId, Life),
+        node: (NodeId, IncarnationNumber),
         /// The peer and its incarnation.
-        peer: (NodeId, Life),
+        peer: (NodeId, IncarnationNumber),
         up: bool,
     },
     /// The end of a driver's loop iteration.
@@ -94,30 +94,30 @@ pub enum Item {
     /// A member's processor is done with a message.
     Processed {
         /// The member and its incarnation.
-        node: (NodeId, Life),
+        node: (NodeId, IncarnationNumber),
     },
     /// A disk operation ends.
     DiskDone {
         /// The member and its incarnation.
-        node: (NodeId, Life),
+        node: (NodeId, IncarnationNumber),
         op: OpId,
     },
     /// A disk operation ended while its node was paused; the node now learns of it.
-    DiskTold {
+    DiskReported {
         /// The member and its incarnation.
-        node: (NodeId, Life),
+        node: (NodeId, IncarnationNumber),
         op: OpId,
         result: DiskResult,
     },
     /// The driver tells a node whether its disk takes no writes.
     DiskBlocked {
         /// The member and its incarnation.
-        node: (NodeId, Life),
+        node: (NodeId, IncarnationNumber),
         blocked: bool,
     },
     ClientTimer {
         /// The client and its incarnation.
-        client: (u8, Life),
+        client: (u8, IncarnationNumber),
     },
     /// A client begins its next generated operation.
     Begin {
@@ -128,19 +128,19 @@ pub enum Item {
     /// A client does something with a watch.
     Watch {
         /// The client and its incarnation.
-        client: (u8, Life),
+        client: (u8, IncarnationNumber),
         step: WatchStep,
     },
     /// Something happens to a client's claim to the lock.
     Claim {
         /// The client and its incarnation.
-        client: (u8, Life),
+        client: (u8, IncarnationNumber),
         step: Box<ClaimStep>,
     },
     /// A client that moves money sends its next request.
     Transfer {
         /// The client and its incarnation.
-        client: (u8, Life),
+        client: (u8, IncarnationNumber),
     },
     /// A client attempts the next operation of the liveness phase.
     Fresh {
@@ -162,7 +162,7 @@ pub enum Item {
     /// first start.
     Start {
         node: NodeId,
-        life: Life,
+        incarnation: IncarnationNumber,
     },
     /// A fault of the plan ends, or begins again.
     Fault {
@@ -171,45 +171,45 @@ pub enum Item {
     },
 }
 
-impl Item {
+impl Scheduled {
     /// A word that identifies this item in the run's digest. Message contents are left out: they follow from the nodes'
     /// behaviour, and the digest includes state hashes whenever batches are applied.
     pub fn word(&self) -> u64 {
         let (kind, a, b) = match self {
-            Item::Deliver { from, to, message, .. } => {
+            Scheduled::Deliver { from, to, message, .. } => {
                 let subject = Subject::of(message);
                 let view = subject.view.map_or(0, |view| view.round << 8 | u64::from(view.node.0));
                 let index = subject.index.map_or(0, |index| index.0);
                 let ends = u64::from(from.0) << 8 | u64::from(to.0);
                 (1, ends << 8 | subject.kind as u64, mix(view) ^ index)
             }
-            Item::Request { connection, .. } => (2, connection.0, 0),
-            Item::Response { connection, .. } => (3, connection.0, 0),
-            Item::Connect { client, endpoint, .. } => (4, u64::from(client.0), *endpoint as u64),
-            Item::ConnectAnswered { client, endpoint, connection, .. } => {
+            Scheduled::Request { connection, .. } => (2, connection.0, 0),
+            Scheduled::Response { connection, .. } => (3, connection.0, 0),
+            Scheduled::Connect { client, endpoint, .. } => (4, u64::from(client.0), *endpoint as u64),
+            Scheduled::ConnectAnswered { client, endpoint, connection, .. } => {
                 (5, u64::from(client.0), (*endpoint as u64) << 1 | u64::from(connection.is_some()))
             }
-            Item::Broken { connection } => (6, connection.0, 0),
-            Item::HungUp { connection, .. } => (7, connection.0, 0),
-            Item::Link { node, peer, up } => (8, u64::from(node.0.0) << 8 | u64::from(peer.0.0), u64::from(*up)),
-            Item::Turn { node } => (9, u64::from(node.0), 0),
-            Item::Timer { node } => (10, u64::from(node.0), 0),
-            Item::DiskDone { node, op } => (11, u64::from(node.0.0), op.0),
-            Item::DiskTold { node, op, .. } => (12, u64::from(node.0.0), op.0),
-            Item::DiskBlocked { node, blocked } => (20, u64::from(node.0.0), u64::from(*blocked)),
-            Item::ClientTimer { client } => (13, u64::from(client.0), 0),
-            Item::Begin { client, number } => (14, u64::from(*client), u64::from(*number)),
-            Item::Watch { client, .. } => (21, u64::from(client.0), u64::from(client.1)),
-            Item::Claim { client, .. } => (22, u64::from(client.0), u64::from(client.1)),
-            Item::Transfer { client } => (23, u64::from(client.0), u64::from(client.1)),
-            Item::Backup { node, .. } => (24, u64::from(node.0), 0),
-            Item::Signal(signal) => (26, u64::from(signal.lane.0.0), u64::from(signal.lane.1.0)),
-            Item::Processed { node } => (25, u64::from(node.0.0), 0),
-            Item::Fresh { client } => (17, u64::from(*client), 0),
-            Item::Line { line, it } => (15, *line as u64, it.map_or(0, |node| u64::from(node.0) + 1)),
-            Item::Start { .. } | Item::Fault { .. } => (16, 0, 0),
-            Item::Flow { connection } => (19, connection.0, 0),
-            Item::Unreadable { connection, by_client } => (18, connection.0, u64::from(*by_client)),
+            Scheduled::Broken { connection } => (6, connection.0, 0),
+            Scheduled::HungUp { connection, .. } => (7, connection.0, 0),
+            Scheduled::Link { node, peer, up } => (8, u64::from(node.0.0) << 8 | u64::from(peer.0.0), u64::from(*up)),
+            Scheduled::Turn { node } => (9, u64::from(node.0), 0),
+            Scheduled::Timer { node } => (10, u64::from(node.0), 0),
+            Scheduled::DiskDone { node, op } => (11, u64::from(node.0.0), op.0),
+            Scheduled::DiskReported { node, op, .. } => (12, u64::from(node.0.0), op.0),
+            Scheduled::DiskBlocked { node, blocked } => (20, u64::from(node.0.0), u64::from(*blocked)),
+            Scheduled::ClientTimer { client } => (13, u64::from(client.0), 0),
+            Scheduled::Begin { client, number } => (14, u64::from(*client), u64::from(*number)),
+            Scheduled::Watch { client, .. } => (21, u64::from(client.0), u64::from(client.1)),
+            Scheduled::Claim { client, .. } => (22, u64::from(client.0), u64::from(client.1)),
+            Scheduled::Transfer { client } => (23, u64::from(client.0), u64::from(client.1)),
+            Scheduled::Backup { node, .. } => (24, u64::from(node.0), 0),
+            Scheduled::Signal(signal) => (26, u64::from(signal.lane.0.0), u64::from(signal.lane.1.0)),
+            Scheduled::Processed { node } => (25, u64::from(node.0.0), 0),
+            Scheduled::Fresh { client } => (17, u64::from(*client), 0),
+            Scheduled::Line { line, it } => (15, *line as u64, it.map_or(0, |node| u64::from(node.0) + 1)),
+            Scheduled::Start { .. } | Scheduled::Fault { .. } => (16, 0, 0),
+            Scheduled::Flow { connection } => (19, connection.0, 0),
+            Scheduled::Unreadable { connection, by_client } => (18, connection.0, u64::from(*by_client)),
         };
         mix(a.wrapping_mul(31).wrapping_add(kind)).wrapping_add(b)
     }
@@ -217,13 +217,15 @@ impl Item {
     /// Converts an item that is addressed to a member to the node's input; `None` for all others.
     pub fn into_input(self) -> Option<Input> {
         Some(match self {
-            Item::Deliver { from, message, .. } => Input::Peer { from, message },
-            Item::Request { connection, request, .. } => Input::Client { connection, request },
-            Item::HungUp { connection, .. } | Item::Unreadable { connection, .. } => Input::Gone { connection },
-            Item::Link { peer, up, .. } => Input::Link { peer: peer.0, up },
-            Item::DiskTold { op, result, .. } => Input::Disk { op, result },
-            Item::DiskBlocked { blocked, .. } => Input::DiskBlocked { blocked },
-            Item::Turn { .. } | Item::Timer { .. } => Input::Wake,
+            Scheduled::Deliver { from, message, .. } => Input::Peer { from, message },
+            Scheduled::Request { connection, request, .. } => Input::Client { connection, request },
+            Scheduled::HungUp { connection, .. } | Scheduled::Unreadable { connection, .. } => {
+                Input::Gone { connection }
+            }
+            Scheduled::Link { peer, up, .. } => Input::Link { peer: peer.0, up },
+            Scheduled::DiskReported { op, result, .. } => Input::Disk { op, result },
+            Scheduled::DiskBlocked { blocked, .. } => Input::DiskBlocked { blocked },
+            Scheduled::Turn { .. } | Scheduled::Timer { .. } => Input::Wake,
             _ => return None,
         })
     }

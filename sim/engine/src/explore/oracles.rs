@@ -1,6 +1,6 @@
-//! The oracles of the search. They judge a state and what was ever accepted, not the way there.
+//! The oracles of the search. They check a state and what was ever accepted, not the way there.
 
-use super::member::{Finding, Member};
+use super::member::{ExploredMember, Finding};
 use crate::oracle::Oracle;
 use iosdb_core::{
     ids::{Digest, Index, NodeId, NodeSet, View},
@@ -9,7 +9,7 @@ use iosdb_core::{
 use std::collections::BTreeMap;
 
 /// The first property that is broken. `quorums` are those of each epoch.
-pub fn broken(members: &[&Member], quorums: &[QuorumSystem]) -> Option<Finding> {
+pub fn broken(members: &[&ExploredMember], quorums: &[QuorumSystem]) -> Option<Finding> {
     if let Some(finding) = members.iter().find_map(|member| member.finding.clone()) {
         return Some(finding);
     }
@@ -40,7 +40,7 @@ pub fn broken(members: &[&Member], quorums: &[QuorumSystem]) -> Option<Finding> 
 }
 
 /// Two members whose states differ after the same index.
-fn different_states(members: &[&Member]) -> Option<Finding> {
+fn different_states(members: &[&ExploredMember]) -> Option<Finding> {
     let mut states: BTreeMap<Index, (NodeId, u64)> = BTreeMap::new();
     for member in members {
         for (index, state) in &member.record.executed {
