@@ -276,7 +276,7 @@ fn client_side(config: &ServerConfig, limits: ClientLimits, seed: u64, metrics: 
     let gateway = Gateway::new(scheme, Limits { reply: limits.reply_max(), ..Limits::default() }, seed);
     let gateway = gateway.with_names(Names::of(names)).with_version(config.etcd_version);
     let router = Router::new(config.options.participant_read, config.etcd_version, metrics);
-    Clients::new(limits, gateway, router, metrics).with_endpoint(client.clone())
+    Clients::new(limits, gateway, router, metrics)
 }
 
 /// Listens at the addresses that answer health checks from the start. `client` is last, because binding may wait for

@@ -4,8 +4,8 @@
 use crate::driver::one_shot::{AskError, ask_member, find_cluster};
 use iosdb_core::{
     configuration::Change,
-    ids::{ClusterId, NodeId},
-    membership::{Edit, EditError, Roster},
+    ids::ClusterId,
+    membership::{Edit, EditError, Progress, Roster},
     message::{Admin, ClientRequest, ClientResponse},
     time::{Span, Time},
 };
@@ -150,27 +150,11 @@ impl Operator {
 
     /// Asks the leader, whose roster this is, for the change. Fails if it has certainly not proposed it.
     fn propose(&mut self, roster: &Roster, change: &Change, force: bool) -> Result<(), String> {
-        if !change.draft.members.contains(&roster.node) {
-            return Err(self.hand_over(roster, &change.draft.members));
-        }
         match self.ask_leader(&ClientRequest::new(0, Admin::ChangeMembers { change: Box::new(change.clone()), force }))
         {
-            Ok(ClientResponse::Refused { refusal, .. }) => Err(refusal.to_string()),
+            Ok(ClientResponse::Refused { refusal, .. }) if refusal.never_queued() => Err(refusal.to_string()),
             Err(AskError::NotDelivered(error)) => Err(format!("{} cannot be reached: {error}", roster.node)),
             Ok(_) | Err(AskError::NoAnswer(_)) => Ok(()),
-        }
-    }
-
-    /// Asks the leader to hand over to the member in `staying` that it has heard last. Returns why the change must
-    /// wait.
-    fn hand_over(&mut self, roster: &Roster, staying: &[NodeId]) -> String {
-        let heard = staying.iter().filter_map(|id| Some((roster.voters.get(id)?.silent?, *id)));
-        let Some((_, to)) = heard.min() else {
-            return format!("{} leads, and none of the members that stay answers it", roster.node);
-        };
-        match self.ask_leader(&ClientRequest::new(0, Admin::Transfer { to: Some(to) })) {
-            Ok(ClientResponse::Refused { refusal, .. }) => format!("{} leads, and {refusal}", roster.node),
-            _ => format!("{} has handed over to {to}, and no time was left", roster.node),
         }
     }
 
@@ -185,16 +169,19 @@ impl Operator {
         // The last refusal may have come just before the end of the time.
         self.deadline = self.deadline.max(self.clock.now() + ROSTER_WITHIN);
         loop {
-            if let Some(roster) = self.roster().ok().filter(|roster| roster.in_force.epoch >= change.epoch) {
-                if !roster.shows(change) {
-                    let epoch = roster.in_force.epoch;
-                    return Err(match epoch == change.epoch {
-                        true => ChangeError::NotDone(format!("another change came first; epoch {epoch} is in force")),
-                        false => ChangeError::Unknown(format!("a later change has led to epoch {epoch}")),
-                    });
-                }
-                if change.disks.is_empty() || roster.commit_index >= roster.in_force.first {
-                    return Ok(roster);
+            if let Ok(roster) = self.roster() {
+                let epoch = roster.in_force.epoch;
+                match roster.progress_of(change) {
+                    Progress::Pending => {}
+                    Progress::Done => return Ok(roster),
+                    Progress::Lost => {
+                        return Err(ChangeError::NotDone(format!(
+                            "another change came first; epoch {epoch} is in force"
+                        )));
+                    }
+                    Progress::Unknown => {
+                        return Err(ChangeError::Unknown(format!("a later change has led to epoch {epoch}")));
+                    }
                 }
             }
             if !self.pause() {

@@ -7,7 +7,7 @@ use crate::{
     error,
     ids::{CallId, HttpOrigin, HttpRequestId, StreamId},
     services,
-    sessions::{DIRECT, StoreRequest},
+    sessions::StoreRequest,
     shared_replies::SharedReplies,
     status::MemberStatus,
     transport::{Event, OUTPUT_MAX, Protocol},
@@ -19,7 +19,6 @@ use iosdb_core::{
     client::{Ask, Outcome},
     ids::ConnectionId,
     interface::Input,
-    membership::Edit,
     message::ClientResponse,
     time::Time,
 };
@@ -319,16 +318,6 @@ impl Gateway {
     /// The node has closed a local connection.
     pub fn node_closed(&mut self, now: Time, connection: ConnectionId) {
         self.calls.node_closed(now, connection);
-    }
-
-    /// Changes of the members that the leader is to make, each with the tag for [`Gateway::edited`].
-    pub fn take_edits(&mut self) -> Vec<(u64, Edit)> {
-        self.calls.take_edits()
-    }
-
-    /// Takes the leader's roster after a change of the members, or a refusal.
-    pub fn edited(&mut self, now: Time, response: ClientResponse) {
-        self.calls.node_responded(now, DIRECT, response);
     }
 
     /// Does everything that can be done now.

@@ -13,7 +13,6 @@
 
 mod connection;
 mod deadlines;
-mod editor;
 mod native;
 mod receive;
 mod send;
@@ -52,7 +51,6 @@ pub(crate) struct Clients {
     table: Table,
     gateway: Gateway,
     router: Router,
-    editor: editor::Editor,
     /// False while the node reads its data.
     is_open: bool,
     /// Connections to read from, in this order. Some may be closed already.
@@ -77,7 +75,6 @@ impl Clients {
             table: Table::new(limits, metrics),
             gateway,
             router,
-            editor: editor::Editor::new(String::new()),
             is_open: false,
             readable: VecDeque::new(),
             unsent: Vec::new(),
@@ -96,11 +93,6 @@ impl Clients {
         listener.register(poll, Source::ClientListener.token())?;
         self.listeners.push((listener, scope));
         Ok(())
-    }
-
-    /// Changes of the members go to this address of the member itself.
-    pub(crate) fn with_endpoint(self, endpoint: String) -> Self {
-        Self { editor: editor::Editor::new(endpoint), ..self }
     }
 
     /// From now on the node takes requests.
@@ -128,8 +120,7 @@ impl Clients {
     pub(crate) fn deadline(&self) -> Option<Time> {
         let has_work = !self.readable.is_empty() || self.gateway.is_active() || self.router.needs_diagnostics();
         let listeners = self.listeners.iter().map(|(listener, _)| listener.deadline());
-        let others =
-            [has_work.then_some(Time::ZERO), self.table.deadline(), self.gateway.deadline(), self.editor.deadline()];
+        let others = [has_work.then_some(Time::ZERO), self.table.deadline(), self.gateway.deadline()];
         listeners.chain(others).flatten().min()
     }
 
@@ -150,9 +141,6 @@ impl Clients {
         let member = &status.member.status;
         let follows = member.leader.is_some_and(|leader| leader != member.node);
         self.gateway.turn(now, status.member);
-        for (tag, edit) in self.gateway.take_edits() {
-            self.editor.begin(now, tag, edit).into_iter().for_each(|refused| self.gateway.edited(now, refused));
-        }
         self.router.route(now, &mut self.gateway, follows);
         self.gateway.take_inputs(inputs);
     }

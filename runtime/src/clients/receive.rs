@@ -33,7 +33,6 @@ impl Clients {
             }
         }
         self.read_all(now, inputs);
-        self.editor.finish(now).into_iter().for_each(|response| self.gateway.edited(now, response));
     }
 
     fn accept(&mut self, now: Time, poll: &Registry, inputs: &mut VecDeque<Input>) {

@@ -29,7 +29,6 @@ use inbox::{Completion, Inbox};
 use iosdb_core::{
     ids::ConnectionId,
     interface::Input,
-    membership::Edit,
     message::{ClientResponse, RequestKey},
     time::{Span, Time},
 };
@@ -244,10 +243,6 @@ impl Calls {
 
     pub fn take_inputs(&mut self, node: &mut impl Extend<Input>) {
         self.shared.borrow_mut().sessions.take_inputs(node);
-    }
-
-    pub fn take_edits(&mut self) -> Vec<(u64, Edit)> {
-        std::mem::take(&mut self.shared.borrow_mut().edits)
     }
 
     pub fn node_closed(&mut self, now: Time, connection: ConnectionId) {

@@ -15,7 +15,6 @@ use bytes::Bytes;
 use iosdb_core::{
     client::{Ask, Outcome},
     ids::Revision,
-    membership::Edit,
     message::{Body, ClientRequest, ClientResponse, ReadMode},
     time::{Span, Time},
 };
@@ -98,14 +97,6 @@ impl Call {
     /// Sends the node a request that needs no session, and waits for its response. `request` gets its tag.
     pub async fn ask_node(&self, request: impl FnOnce(u64) -> ClientRequest) -> Result<ClientResponse, Error> {
         match self.completion(self.begin(|shared, id| shared.sessions.send(request(id.0)))).await {
-            Completion::Node(response) => Ok(response),
-            _ => Err(error::UNEXPECTED),
-        }
-    }
-
-    /// Has the leader change the configuration, and waits for the response.
-    pub async fn edit(&self, edit: Edit) -> Result<ClientResponse, Error> {
-        match self.completion(self.begin(|shared, id| shared.edits.push((id.0, edit)))).await {
             Completion::Node(response) => Ok(response),
             _ => Err(error::UNEXPECTED),
         }

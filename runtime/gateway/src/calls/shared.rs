@@ -10,7 +10,6 @@ use crate::{
 use bytes::Bytes;
 use iosdb_core::{
     client::Outcome,
-    membership::Edit,
     message::{Body, ClientRequest},
     time::{Span, Time},
 };
@@ -50,7 +49,6 @@ pub(super) struct Shared {
     pub owners: BTreeMap<RequestId, Owner>,
     pub timers: BTreeSet<(Time, CallId)>,
     pub outputs: Vec<CallOutput>,
-    pub edits: Vec<(u64, Edit)>,
 }
 
 impl Shared {
@@ -66,7 +64,6 @@ impl Shared {
             owners: BTreeMap::new(),
             timers: BTreeSet::new(),
             outputs: Vec::new(),
-            edits: Vec::new(),
         }
     }
 

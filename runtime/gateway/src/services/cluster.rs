@@ -8,13 +8,21 @@ use crate::{
         self, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest,
         MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse,
     },
-    status::member_id,
+    status::{MemberStatus, member_id},
 };
 use iosdb_core::{
+    configuration::Change,
     ids::{NodeId, NodeSet},
-    membership::{Addresses, Disk, Edit, Roster},
+    membership::{Addresses, Disk, Edit, EditError, Progress, Roster},
     message::{Admin, ClientRequest, ClientResponse, Refusal, check_address, is_wildcard},
+    time::{Span, Time},
 };
+
+/// How long a change may take. `etcdctl` waits for 5 s, and is to get the reason of a refusal.
+const CHANGE_TIMEOUT: Span = Span::secs(3);
+/// The time that a change gets to take effect, even if it was accepted just before the timeout.
+const EPOCH_TIMEOUT_MIN: Span = Span::secs(1);
+const POLL_INTERVAL: Span = Span::millis(20);
 
 pub async fn members(call: &Call, list: MemberListRequest) -> Result<MemberListResponse, Error> {
     let revision = match list.linearizable {
@@ -69,23 +77,69 @@ pub async fn update(call: &Call, update: MemberUpdateRequest) -> Result<MemberUp
 
 /// The roster of this member.
 async fn roster(call: &Call) -> Result<Roster, Error> {
-    roster_in(call.ask_node(|tag| ClientRequest::new(tag, Admin::Roster)).await?)
-}
-
-/// Changes the configuration. Returns the leader's roster after that.
-async fn change(call: &Call, edit: Edit) -> Result<Roster, Error> {
-    roster_in(call.edit(edit).await?)
-}
-
-fn roster_in(response: ClientResponse) -> Result<Roster, Error> {
-    match response {
+    match call.ask_node(|tag| ClientRequest::new(tag, Admin::Roster)).await? {
         ClientResponse::Roster { roster, .. } => Ok(*roster),
-        ClientResponse::Refused { refusal: Refusal::NoChange(why), .. } => {
-            Err(Error::with(Code::FailedPrecondition, why))
-        }
         ClientResponse::Refused { refusal, .. } => Err(refusal.into()),
         _ => Err(error::UNEXPECTED),
     }
+}
+
+/// Changes the configuration through this member, which forwards the change to the leader. Returns the roster after
+/// that. A refusal is reported only at the timeout, because its reason may end: a learner catches up, or a leader hands
+/// over.
+async fn change(call: &Call, edit: Edit) -> Result<Roster, Error> {
+    if call.member(MemberStatus::is_learner) {
+        return Err(error::AT_LEARNER);
+    }
+    let (deadline, mut is_current) = (call.now() + CHANGE_TIMEOUT, false);
+    loop {
+        let before = roster(call).await?;
+        let error = match before.edited(&edit) {
+            Ok(None) if is_current => return Ok(before),
+            Ok(None) => {
+                // The leader has not seen the request, and this member may be behind.
+                is_current = call.current_revision().await.map(|_| true)?;
+                continue;
+            }
+            Ok(Some(change)) => {
+                // As in etcd, a cluster of one may get a second member, although it then depends on both.
+                let request =
+                    Admin::ChangeMembers { change: Box::new(change.clone()), force: before.voters.len() == 1 };
+                match call.ask_node(|tag| ClientRequest::new(tag, request)).await? {
+                    ClientResponse::Refused { refusal: refusal @ Refusal::NoChange(_), .. } => not_done(refusal),
+                    ClientResponse::Refused { refusal, .. } if refusal.never_queued() => {
+                        Refusal::NotLeader { leader: None }.into()
+                    }
+                    _ => return await_epoch(call, &change, deadline.max(call.now() + EPOCH_TIMEOUT_MIN)).await,
+                }
+            }
+            Err(error @ EditError::NotJoined(_)) => not_done(error),
+            Err(error) => return Err(not_done(error)),
+        };
+        if call.now() >= deadline {
+            return Err(error);
+        }
+        call.sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Waits until the epoch of a change that may have been proposed is in force at this member.
+async fn await_epoch(call: &Call, change: &Change, deadline: Time) -> Result<Roster, Error> {
+    loop {
+        let roster = roster(call).await?;
+        match roster.progress_of(change) {
+            Progress::Done => return Ok(roster),
+            Progress::Lost => {
+                return Err(not_done(format!("another change came first; epoch {} is in force", change.epoch)));
+            }
+            Progress::Pending if call.now() < deadline => call.sleep(POLL_INTERVAL).await,
+            Progress::Pending | Progress::Unknown => return Err(Refusal::Deposed { leader: None }.into()),
+        }
+    }
+}
+
+fn not_done(why: impl ToString) -> Error {
+    Error::with(Code::FailedPrecondition, why.to_string())
 }
 
 /// The learners that would be further members. The others wait for the votes of lost disks.

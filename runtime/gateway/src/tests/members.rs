@@ -9,10 +9,10 @@ use crate::{
     },
 };
 use iosdb_core::{
-    configuration::ConfigurationDraft,
+    configuration::{Change, ConfigurationDraft},
     ids::{DiskNonce, Epoch, Index, NodeId},
-    membership::{Addresses, Disk, Edit, Roster},
-    message::{ClientResponse, InForce, Refusal, RequestKey},
+    membership::{Addresses, Disk, Roster},
+    message::InForce,
 };
 
 /// Three members, of which the last has no port for clients of etcd, and the learner n3.
@@ -36,21 +36,12 @@ pub(super) fn roster() -> Roster {
     }
 }
 
-/// Carries out an edit at once.
-pub(super) fn edit(roster: &mut Roster, tag: u64, edit: &Edit) -> ClientResponse {
-    match roster.edited(edit) {
-        Ok(Some(change)) => {
-            let voters = change.draft.members.iter().zip(change.disks).zip(change.addresses);
-            let disk = |nonce, addresses| Disk { nonce, addresses, silent: None, commit_index: None };
-            roster.voters = voters.map(|((id, nonce), addresses)| (*id, disk(nonce, addresses))).collect();
-            roster.in_force.draft = change.draft;
-            ClientResponse::Roster { tag, roster: Box::new(roster.clone()) }
-        }
-        Ok(None) => panic!("{edit:?} changes nothing"),
-        Err(error) => {
-            ClientResponse::Refused { request: RequestKey::Tag(tag), refusal: Refusal::NoChange(error.to_string()) }
-        }
-    }
+/// Carries out a change of the members at once.
+pub(super) fn apply(roster: &mut Roster, change: Change) {
+    let voters = change.draft.members.iter().zip(change.disks).zip(change.addresses);
+    let disk = |nonce, addresses| Disk { nonce, addresses, silent: None, commit_index: None };
+    roster.voters = voters.map(|((id, nonce), addresses)| (*id, disk(nonce, addresses))).collect();
+    roster.in_force = InForce { epoch: change.epoch, first: roster.commit_index, draft: change.draft };
 }
 
 /// The id of each member, with a question mark for a learner.

@@ -152,15 +152,11 @@ impl World {
     fn serve_requests(&mut self) -> usize {
         let mut inputs = Vec::new();
         self.gateway.take_inputs(&mut inputs);
-        let edits = self.gateway.take_edits();
-        let count = inputs.len() + edits.len();
+        let count = inputs.len();
         for input in inputs {
             if let Input::Client { connection, request } = input {
                 self.handle(connection, request);
             }
-        }
-        for (tag, edit) in edits {
-            self.gateway.edited(self.now, members::edit(&mut self.roster, tag, &edit));
         }
         count
     }
@@ -241,6 +237,10 @@ impl World {
             }
             ClientRequest { tag, body: Body::Admin(Admin::Roster), .. } => {
                 ClientResponse::Roster { tag, roster: Box::new(self.roster.clone()) }
+            }
+            ClientRequest { tag, body: Body::Admin(Admin::ChangeMembers { change, .. }), .. } => {
+                members::apply(&mut self.roster, *change);
+                ClientResponse::Done { tag }
             }
             other => panic!("the gateway does not send {other:?}"),
         }
