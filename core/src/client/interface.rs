@@ -305,6 +305,7 @@ pub struct ClientOptions {
     /// to the next node. Zero turns the suggestions off.
     pub suggest_election_after: u32,
     /// The name of the program, which members show to operators. At most [`Caller::PROGRAM_MAX`] bytes of it are sent.
+    /// If it is empty, the crate `iosdb-client` sends the name of the executable.
     pub program: String,
 }
 

@@ -6,7 +6,7 @@ use crate::{
     transport::{Closed, Event, Protocol, REQUEST_WITHIN},
 };
 use bytes::BytesMut;
-use iosdb_core::time::Time;
+use iosdb_core::{caller::Caller, time::Time};
 use std::rc::Rc;
 
 /// The first bytes of a connection that speaks HTTP/2. No method of HTTP/1.1 begins with them.
@@ -27,6 +27,8 @@ pub enum Scope {
 /// A connection whose first bytes choose its protocol.
 pub(crate) struct Connection {
     pub scope: Scope,
+    /// Its address and user, and the program that its last request has named.
+    pub caller: Caller,
     /// Bytes in its buffers after the last turn.
     pub memory: usize,
     /// When it was first looked at.
@@ -42,6 +44,7 @@ impl Connection {
     pub fn new(names: Rc<Names>) -> Self {
         Self {
             scope: Scope::Full,
+            caller: Caller::ANONYMOUS,
             memory: 0,
             since: None,
             names,

@@ -50,7 +50,8 @@ impl Exchange {
                 // The gateway of etcd passes on headers that begin so.
                 let needs_leader =
                     request.headers().get("grpc-metadata-hasleader").is_some_and(|value| value == "true");
-                events.push(Event::Open { stream, path: method.path.clone(), needs_leader });
+                let user_agent = request.headers().get(http::header::USER_AGENT).cloned();
+                events.push(Event::Open { stream, path: method.path.clone(), user_agent, needs_leader });
                 events.extend(messages.into_iter().map(|message| Event::Message { stream, message }));
                 events.push(Event::End { stream });
             }

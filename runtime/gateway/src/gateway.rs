@@ -16,6 +16,7 @@ use crate::{
 use bytes::Bytes;
 use http::{Request, Response};
 use iosdb_core::{
+    caller::Caller,
     client::{Ask, Outcome},
     ids::ConnectionId,
     interface::Input,
@@ -142,6 +143,23 @@ impl Gateway {
         }
     }
 
+    /// Sets the address and the user of a connection's requests. The gateway adds the user agent as their program.
+    pub fn set_caller(&mut self, connection: ConnectionId, caller: Caller) {
+        if let Some(open) = self.connections.get_mut(&connection) {
+            open.caller = caller;
+        }
+    }
+
+    /// The caller of a request. A connection rarely changes its user agent, so most requests allocate nothing.
+    fn identify(&mut self, connection: ConnectionId, user_agent: Option<&http::HeaderValue>) -> Caller {
+        let Some(Connection { caller, .. }) = self.connections.get_mut(&connection) else { return Caller::ANONYMOUS };
+        let program = user_agent.map_or(&[][..], |agent| &agent.as_bytes()[..agent.len().min(Caller::PROGRAM_MAX)]);
+        if caller.borrowed().program().unwrap_or_default().as_bytes() != program {
+            *caller = caller.with_program(program);
+        }
+        caller.clone()
+    }
+
     fn scope(&self, connection: ConnectionId) -> Scope {
         self.connections[&connection].scope
     }
@@ -265,7 +283,13 @@ impl Gateway {
     /// Executes a request of the service that the driver needs for its answer to `id`. Its outcome is among
     /// [`Gateway::take_outcomes`] after a later turn, at `deadline` at the latest.
     pub fn execute(&mut self, now: Time, id: HttpRequestId, ask: Ask, payload: Bytes, deadline: Time) {
-        self.calls.execute(now, id, StoreRequest { ask, payload, deadline, is_urgent: false });
+        let caller = match id.0 {
+            HttpOrigin::Client(stream) => {
+                self.connections.get(&stream.connection).map(|open| open.caller.clone()).unwrap_or_default()
+            }
+            HttpOrigin::ReadinessCheck(_) => Caller::ANONYMOUS,
+        };
+        self.calls.execute(now, id, StoreRequest { ask, caller, payload, deadline, is_urgent: false });
     }
 
     /// The outcomes of [`Gateway::execute`].
@@ -425,7 +449,10 @@ impl Gateway {
     fn handle(&mut self, connection: ConnectionId, event: Event) {
         let id = |number| StreamId { connection, number };
         match event {
-            Event::Open { stream, path, needs_leader } => self.open(id(stream), &path, needs_leader),
+            Event::Open { stream, path, user_agent, needs_leader } => {
+                let caller = self.identify(connection, user_agent.as_ref());
+                self.open(id(stream), &path, caller, needs_leader);
+            }
             Event::Message { stream, message } => self.deliver(id(stream), CallEvent::Message(message)),
             Event::End { stream } => self.deliver(id(stream), CallEvent::EndOfMessages),
             Event::Cancel { stream } => self.cancel(id(stream)),
@@ -435,6 +462,7 @@ impl Gateway {
                 }
             }
             Event::Request { stream, request } => {
+                self.identify(connection, request.headers().get(http::header::USER_AGENT));
                 *self.busy.entry(connection).or_default() += 1;
                 self.unanswered.insert(id(stream));
                 self.requests.push(HttpRequest {
@@ -453,7 +481,7 @@ impl Gateway {
         }
     }
 
-    fn open(&mut self, stream: StreamId, path: &str, needs_leader: bool) {
+    fn open(&mut self, stream: StreamId, path: &str, caller: Caller, needs_leader: bool) {
         let is_probe = || matches!(path, "/grpc.health.v1.Health/Check" | "/grpc.health.v1.Health/List");
         let scope = self.scope(stream.connection);
         let refusal = if scope == Scope::Monitoring && !is_probe() {
@@ -463,7 +491,7 @@ impl Gateway {
         } else if !self.calls.has_member() || (needs_leader && !self.calls.has_leader()) {
             error::NO_LEADER
         } else if let Some(serve) = services::find(path) {
-            let call = self.calls.start(needs_leader, serve);
+            let call = self.calls.start(caller, needs_leader, serve);
             self.stream_of.insert(call, stream);
             self.call_of.insert(stream, call);
             *self.busy.entry(stream.connection).or_default() += 1;

@@ -35,6 +35,7 @@ pub(crate) enum Event {
     Open {
         stream: u32,
         path: String,
+        user_agent: Option<http::HeaderValue>,
         /// The client prefers an error to a member without a leader.
         needs_leader: bool,
     },

@@ -161,6 +161,7 @@ impl Clients {
         if let Some(first) = connection.detect_protocol()? {
             if let Protocol::Http { .. } = connection.protocol {
                 gateway.connect(id);
+                gateway.set_caller(id, connection.caller.clone());
                 gateway.set_scope(id, connection.scope());
             }
             deliver(&mut connection.protocol, &mut connection.caller, gateway, &first)?;

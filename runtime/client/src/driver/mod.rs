@@ -191,8 +191,12 @@ impl Driver {
         assert!(options.connections >= 1, "at least one connection");
         let mut clock = Clock::default();
         let now = clock.now();
+        let mut client_options = options.client.clone();
+        if client_options.program.is_empty() {
+            client_options.program = program_name();
+        }
         let lane = |_| {
-            let client = Client::new(addresses.to_owned(), options.client.clone(), random()? as u64, now);
+            let client = Client::new(addresses.to_owned(), client_options.clone(), random()? as u64, now);
             let (addresses, attached) = (addresses.to_owned(), vec![None; addresses.len()]);
             Ok(Lane { client, addresses, attached, outstanding: 0, closed: false })
         };
@@ -674,6 +678,12 @@ impl Lane {
             self.addresses[endpoint.0] = address;
         }
     }
+}
+
+/// The file name of this program, by which members show its requests to operators.
+fn program_name() -> String {
+    let path = std::path::PathBuf::from(std::env::args_os().next().unwrap_or_default());
+    path.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 //! the node belongs to the intended cluster.
 
 use iosdb_core::{
+    caller::Caller,
     client::ClusterChoice,
     ids::ClusterId,
     message::{Admin, Body, ClientRequest, ClientResponse, Report, Status},
@@ -123,7 +124,8 @@ impl Connection {
 
     pub(crate) fn ask(&mut self, request: &ClientRequest) -> Result<ClientResponse, AskError> {
         let mut encoder = Encoder::default();
-        let request = encoder.encode(request).map_err(|error| AskError::NotDelivered(refused(error)))?;
+        let request = request.clone().by(Caller::ANONYMOUS.with_program(super::program_name()));
+        let request = encoder.encode(&request).map_err(|error| AskError::NotDelivered(refused(error)))?;
         let answer = self.socket.write_all(&request.concat());
         let answer = answer.and_then(|()| read_response(&mut self.socket, &mut self.clock, self.deadline));
         answer.map_err(AskError::NoAnswer)

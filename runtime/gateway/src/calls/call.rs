@@ -13,6 +13,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
+    caller::Caller,
     ids::Revision,
     time::{Span, Time},
 };
@@ -22,6 +23,7 @@ use std::{cell::RefCell, future::poll_fn, rc::Rc, task::Poll};
 /// The handle by which a service talks to its client, and [to the cluster](super::requests).
 pub(crate) struct Call {
     pub(super) id: CallId,
+    pub(super) caller: Caller,
     pub(super) inbox: Rc<RefCell<Inbox>>,
     pub(super) shared: Rc<RefCell<Shared>>,
 }

@@ -27,6 +27,7 @@ use crate::{
 };
 use inbox::{Completion, Inbox};
 use iosdb_core::{
+    caller::Caller,
     ids::ConnectionId,
     interface::Input,
     message::{ClientResponse, RequestKey},
@@ -175,10 +176,10 @@ impl Calls {
 
     // ---- The clients.
 
-    pub fn start(&mut self, needs_leader: bool, serve: impl FnOnce(Call) -> CallFuture) -> CallId {
+    pub fn start(&mut self, caller: Caller, needs_leader: bool, serve: impl FnOnce(Call) -> CallFuture) -> CallId {
         self.last_call.0 += 1;
         let (id, inbox) = (self.last_call, Rc::new(RefCell::new(Inbox::new(self.memory.clone()))));
-        let future = serve(Call { id, inbox: inbox.clone(), shared: self.shared.clone() });
+        let future = serve(Call { id, caller, inbox: inbox.clone(), shared: self.shared.clone() });
         self.tasks.insert(id, Task { future, inbox, needs_leader });
         self.needing_leader += usize::from(needs_leader);
         self.ready.push_back(id);

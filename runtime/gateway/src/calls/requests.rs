@@ -75,7 +75,11 @@ impl Call {
         }
         let request = self.begin(|shared, id| {
             let deadline = shared.now + REQUEST_TIMEOUT;
-            shared.sessions.submit(shared.now, id, StoreRequest { ask, payload, deadline, is_urgent });
+            shared.sessions.submit(
+                shared.now,
+                id,
+                StoreRequest { ask, caller: self.caller.clone(), payload, deadline, is_urgent },
+            );
         });
         match self.completion(request).await {
             Completion::Store(outcome) => Ok(outcome),
@@ -89,14 +93,17 @@ impl Call {
             shared.sessions.submit(
                 shared.now,
                 id,
-                StoreRequest { ask: Ask::Write, payload, deadline, is_urgent: true },
+                StoreRequest { ask: Ask::Write, caller: self.caller.clone(), payload, deadline, is_urgent: true },
             );
         });
     }
 
     /// Sends the node a request that needs no session, and waits for its response. `request` gets its tag.
     pub async fn ask_node(&self, request: impl FnOnce(u64) -> ClientRequest) -> Result<ClientResponse, Error> {
-        match self.completion(self.begin(|shared, id| shared.sessions.send(request(id.0)))).await {
+        match self
+            .completion(self.begin(|shared, id| shared.sessions.send(request(id.0).by(self.caller.clone()))))
+            .await
+        {
             Completion::Node(response) => Ok(response),
             _ => Err(error::UNEXPECTED),
         }
@@ -112,7 +119,9 @@ impl Call {
     /// [`Call::add_credit`].
     pub fn watch(&self, payload: Bytes, from: Revision, credit: u32) -> RequestId {
         let watch = self.begin(|shared, id| {
-            shared.sessions.send(ClientRequest::new(id.0, Body::Watch { from, credit, payload }));
+            shared
+                .sessions
+                .send(ClientRequest::new(id.0, Body::Watch { from, credit, payload }).by(self.caller.clone()));
         });
         self.inbox.borrow_mut().watches.insert(watch);
         watch

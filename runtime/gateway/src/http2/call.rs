@@ -59,7 +59,8 @@ impl Stream {
             Err(Error::with(Code::Unimplemented, text))
         });
         if end.is_none() {
-            events.push(Event::Open { stream, path: request.uri().path().to_owned(), needs_leader });
+            let user_agent = request.headers().get(http::header::USER_AGENT).cloned();
+            events.push(Event::Open { stream, path: request.uri().path().to_owned(), user_agent, needs_leader });
         }
         Self {
             body: end.is_none().then(|| request.into_body()),

@@ -11,6 +11,7 @@ mod session;
 use crate::ids::RequestId;
 use bytes::Bytes;
 use iosdb_core::{
+    caller::Caller,
     client::{Ask, ClientInput, OperationId, Outcome, WhyNotDone},
     ids::ConnectionId,
     interface::Input,
@@ -32,6 +33,7 @@ const URGENT: usize = 0;
 /// A read or write of the store.
 pub(crate) struct StoreRequest {
     pub ask: Ask,
+    pub caller: Caller,
     pub payload: Bytes,
     /// The outcome is known by this time, or reported as unknown.
     pub deadline: Time,
@@ -70,7 +72,7 @@ impl Sessions {
 
     /// Executes a request at most once. [`Sessions::next_outcome`] returns exactly one outcome for it.
     pub fn submit(&mut self, now: Time, id: RequestId, request: StoreRequest) {
-        let StoreRequest { ask, payload, deadline, is_urgent } = request;
+        let StoreRequest { ask, caller, payload, deadline, is_urgent } = request;
         // The first session with room takes it, so that a low load needs few sessions.
         let has_room = |index: &usize| self.pool.get(*index).is_none_or(|it| it.outstanding() < REQUESTS_PER_SESSION);
         let Some(index) = (if is_urgent { Some(URGENT) } else { (1..=SESSIONS_MAX).find(has_room) }) else {
@@ -82,14 +84,7 @@ impl Sessions {
             self.pool.push(Session::new(connection, self.seed.wrapping_add(new), now));
         }
         let is_urgent = iosdb_store::is_refresh(&payload);
-        let input = ClientInput::Submit {
-            operation: OperationId(id.0),
-            ask,
-            caller: Default::default(),
-            payload,
-            deadline,
-            is_urgent,
-        };
+        let input = ClientInput::Submit { operation: OperationId(id.0), ask, caller, payload, deadline, is_urgent };
         self.pool[index].step(now, input, &mut self.outbox);
     }
 
@@ -138,7 +133,7 @@ mod tests {
 
     fn read(is_urgent: bool) -> StoreRequest {
         let (ask, payload) = (Ask::Read(ReadMode::Leader), Bytes::from_static(b"r"));
-        StoreRequest { ask, payload, deadline: Time::ZERO + Span::secs(5), is_urgent }
+        StoreRequest { ask, caller: Caller::ANONYMOUS, payload, deadline: Time::ZERO + Span::secs(5), is_urgent }
     }
 
     /// The connection and the tag of the read that was sent last.
