@@ -251,7 +251,7 @@ impl Configuration {
     /// vote stay the same.
     pub fn changed_to(&self, draft: ConfigurationDraft, disks: &[DiskNonce]) -> Result<Self, ConfigurationError> {
         let changed = Self::new(draft)?;
-        let is_twice = |(place, disk): (usize, &DiskNonce)| disks[..place].contains(disk);
+        let is_twice = |(position, disk): (usize, &DiskNonce)| disks[..position].contains(disk);
         let stay = disks.is_empty() && changed.members() == self.members();
         if !stay && disks.len() != changed.members().len() || disks.iter().enumerate().any(is_twice) {
             Err(ConfigurationError::Disks)

@@ -341,8 +341,8 @@ text_form! {
 impl fmt::Display for NodeSet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("{")?;
-        for (place, node) in self.iter().enumerate() {
-            write!(f, "{}{node}", if place == 0 { "" } else { " " })?;
+        for (position, node) in self.iter().enumerate() {
+            write!(f, "{}{node}", if position == 0 { "" } else { " " })?;
         }
         f.write_str("}")
     }

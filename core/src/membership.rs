@@ -72,7 +72,7 @@ pub enum Setting {
     Quorum(QuorumSpec),
     Window(u64),
     Lease(Option<Lease>),
-    /// It may only grow, because clients keep their sessions alive by the value that they were told.
+    /// It may only grow, because clients keep their sessions alive by the value that they got at registration.
     SessionTtl(Span),
     HistoryBytes(u64),
     IndexExclusivity(bool),

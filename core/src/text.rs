@@ -245,8 +245,8 @@ fn indexed(f: &mut Formatter<'_>, items: &[(Index, impl Display)]) -> Result {
 
 fn list(f: &mut Formatter<'_>, items: impl Iterator<Item = impl Display>) -> Result {
     f.write_str(" {")?;
-    for (place, item) in items.enumerate() {
-        write!(f, "{}{item}", if place == 0 { "" } else { ", " })?;
+    for (position, item) in items.enumerate() {
+        write!(f, "{}{item}", if position == 0 { "" } else { ", " })?;
     }
     f.write_str("}")
 }

@@ -21,7 +21,7 @@ pub(super) type Source = (EndpointId, Tag);
 
 /// After this many refusals by an overloaded node, other nodes are asked. It may have lost its leadership without
 /// knowing it.
-const OVERLOADED_PATIENCE: u32 = 4;
+const OVERLOADED_ATTEMPTS: u32 = 4;
 
 /// The longest hint of an overloaded node that is followed.
 const HINT_MAX: Span = Span::secs(5);
@@ -141,7 +141,7 @@ impl Client {
             return;
         }
         let open = match is_pending {
-            true => open.extended(turn.now, self.links.patience(endpoint)),
+            true => open.extended(turn.now, self.links.timeout(endpoint)),
             false => Try { inquiry: Inquiry::Denied, ..open },
         };
         self.operations.set_phase(tag, Phase::Open(open));
@@ -184,8 +184,8 @@ impl Client {
     /// Learns the members' addresses from a node. It may send anything, so number and form are checked.
     fn learn(&mut self, turn: &mut Turn, members: BTreeMap<NodeId, String>) {
         self.links.list(|node| members.contains_key(&node));
-        for (place, (node, address)) in members.into_iter().enumerate() {
-            if place >= MEMBERS_MAX || !is_address(&address) {
+        for (position, (node, address)) in members.into_iter().enumerate() {
+            if position >= MEMBERS_MAX || !is_address(&address) {
                 turn.ignore(IgnoredAnswer::BadAddress);
                 continue;
             }
@@ -217,7 +217,7 @@ impl Client {
 
     fn done(&mut self, turn: &mut Turn, source: Source, tag: Tag, outcome: Outcome) {
         self.arrived(turn, source, tag);
-        self.sign_of_life(tag);
+        self.note_activity(tag);
         self.retry_budget.earn();
         self.complete(turn, tag, outcome);
     }
@@ -235,10 +235,10 @@ impl Client {
     }
 
     /// A write or session request was answered: the cluster has seen the session since the first attempt was sent.
-    fn sign_of_life(&mut self, tag: Tag) {
+    fn note_activity(&mut self, tag: Tag) {
         let operation = self.operations.get_mut(tag);
         if let (Some(session), Some(sent), false) = (&mut self.session, operation.first_sent, operation.is_read()) {
-            session.sign_of_life(sent);
+            session.note_activity(sent);
         }
     }
 
@@ -264,7 +264,7 @@ impl Client {
         }
         match asked {
             Some(SessionRequest::KeepAlive) => {
-                self.sign_of_life(tag);
+                self.note_activity(tag);
                 self.end_session_request();
             }
             Some(SessionRequest::Close) => {
@@ -330,12 +330,12 @@ impl Client {
                 let refused = operation.leaderless;
                 (refused.min(ELECTION_STEPS).max(refused.saturating_sub(ELECTION_TRIES)), leader)
             }
-            _ => (operation.setbacks(), None),
+            _ => (operation.failed_attempts(), None),
         };
         let hint = if let Refusal::Overloaded { retry_after } = refusal { Some(retry_after) } else { None };
         // A node that has measured its queue is at work, and another one would only refer the client back to it.
         let is_measured = hint.is_some_and(|hint| hint > Span::ZERO);
-        let stay = hint.is_some() && !operation.attempts.is_multiple_of(OVERLOADED_PATIENCE) || is_measured;
+        let stay = hint.is_some() && !operation.attempts.is_multiple_of(OVERLOADED_ATTEMPTS) || is_measured;
         operation.refusal = Some(refusal);
         if !stay {
             self.leave(turn, endpoint, leader);
@@ -343,8 +343,8 @@ impl Client {
         let leads_elsewhere = leader.is_some() && self.links.current() != endpoint;
         let operation = self.operations.get_mut(tag);
         // Only every other redirect in a row is followed at once, because two nodes may name each other as the leader.
-        operation.hurried = leads_elsewhere && !operation.hurried;
-        let wait = if operation.hurried { Span::ZERO } else { self.backoff(doublings) };
+        operation.was_redirected = leads_elsewhere && !operation.was_redirected;
+        let wait = if operation.was_redirected { Span::ZERO } else { self.backoff(doublings) };
         self.operations.set_phase(tag, Phase::Waiting(turn.now + wait));
         if let Some(hint) = hint.filter(|_| is_measured) {
             self.push_back(turn, tag, hint.min(HINT_MAX), wait);
@@ -416,8 +416,8 @@ impl Client {
         }
         let operation = self.operations.get_mut(tag);
         operation.lose_try();
-        let setbacks = operation.setbacks();
-        let wait = self.backoff(setbacks);
+        let failed_attempts = operation.failed_attempts();
+        let wait = self.backoff(failed_attempts);
         self.operations.set_phase(tag, Phase::Waiting(turn.now + wait));
     }
 
@@ -458,7 +458,7 @@ impl Client {
                     Inquiry::Due(_) => self.inquire(turn, tag, open),
                     // The connection is not silent, so the inquiry waits behind other data, or was lost.
                     Inquiry::Sent => {
-                        let until = turn.now + self.links.patience(open.endpoint);
+                        let until = turn.now + self.links.timeout(open.endpoint);
                         self.inquire(turn, tag, Try { until, ..open });
                     }
                     Inquiry::Denied => self.time_out(turn, tag, open.endpoint),
@@ -485,7 +485,7 @@ impl Client {
     /// An attempt timed out on a connection that is not silent.
     fn time_out(&mut self, turn: &mut Turn, tag: Tag, endpoint: EndpointId) {
         turn.note(ClientNote::TimedOut { endpoint });
-        self.links.grow_patient(endpoint);
+        self.links.grow_timeout(endpoint);
         self.lose_try(turn, tag);
         self.leave(turn, endpoint, None);
     }
@@ -494,7 +494,7 @@ impl Client {
     pub(super) fn drop_silent_links(&mut self, turn: &mut Turn) {
         while let Some(endpoint) = self.links.silent(turn.now) {
             turn.note(ClientNote::TimedOut { endpoint });
-            self.links.grow_patient(endpoint);
+            self.links.grow_timeout(endpoint);
             turn.out.push(ClientOutput::Disconnect { endpoint });
             self.lose_link(turn, endpoint);
         }
@@ -522,7 +522,7 @@ impl Client {
             Outcome::Unknown { why: WhyUnknown::Deadline }
         } else {
             let last = operation.refusal.take().or(registration);
-            let other_cluster = if last.is_none() { self.cluster.trouble() } else { None };
+            let other_cluster = if last.is_none() { self.cluster.obstacle() } else { None };
             Outcome::NotDone { why: other_cluster.map_or(WhyNotDone::Deadline { last }, WhyNotDone::OtherCluster) }
         };
         self.complete(turn, tag, outcome);

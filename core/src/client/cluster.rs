@@ -3,7 +3,7 @@
 //! An address proves nothing: after a member has died, or because of a typing error, another cluster may listen there.
 //! So the first request on a new connection is [`Body::Members`](crate::message::Body::Members), and
 //! no other is sent until the answer names the client's cluster. The first cluster that is confirmed stays the client's
-//! for its whole life.
+//! for as long as it exists.
 //!
 //! # The rules
 //! A cluster *accounts for* a given endpoint if it answers there, or lists exactly this address for one of its members.
@@ -13,7 +13,7 @@
 //! 2. Otherwise, a cluster that answers at more than half of the given endpoints is the client's, if at least two
 //!    members answer there and they can commit a write. So a member that hangs does not block a client that uses other
 //!    addresses than the cluster lists.
-//! 3. Otherwise every given endpoint is asked first: each answers, fails to connect, or is silent for its patience.
+//! 3. Otherwise every given endpoint is asked first: each answers, fails to connect, or is silent for its timeout.
 //!    Then the cluster that accounts for the most endpoints is chosen, if members that are down can explain the other
 //!    endpoints: there must be no more of these than members that the cluster can lose. A tie decides nothing.
 //!
@@ -51,15 +51,15 @@ pub struct ClusterChoice {
 #[derive(Clone, Debug)]
 struct Given {
     address: String,
-    said: Said,
+    response: Response,
 }
 
 #[derive(Clone, Debug)]
-enum Said {
+enum Response {
     /// It was not asked yet.
     Unasked,
     /// It could not be reached, or did not answer in time.
-    Nothing,
+    Silent,
     /// Its cluster is not founded yet.
     Unfounded,
     Member {
@@ -94,7 +94,7 @@ impl ClusterChoice {
         let mut given: Vec<Given> = Vec::new();
         for address in addresses {
             if given.iter().all(|known| known.address != *address) {
-                given.push(Given { address: address.clone(), said: Said::Unasked });
+                given.push(Given { address: address.clone(), response: Response::Unasked });
             }
         }
         Self { chosen: None, home: None, given, others: BTreeMap::new() }
@@ -111,8 +111,8 @@ impl ClusterChoice {
             return;
         }
         self.chosen = Some(cluster);
-        for Given { address, said } in self.given.drain(..) {
-            let Said::Member { cluster: ClusterFacts { id, .. }, .. } = said else { continue };
+        for Given { address, response } in self.given.drain(..) {
+            let Response::Member { cluster: ClusterFacts { id, .. }, .. } = response else { continue };
             if id == cluster {
                 self.home.get_or_insert(address);
             } else if self.others.len() < OTHERS_MAX {
@@ -136,25 +136,26 @@ impl ClusterChoice {
                 }
             }
             (Some(_), _) => _ = self.others.remove(address),
-            (None, None) => self.note(address, Said::Unfounded),
+            (None, None) => self.note(address, Response::Unfounded),
             (None, Some(cluster)) => {
-                let is_listed = |place: &usize| members.values().any(|listed| *listed == self.given[*place].address);
+                let is_listed =
+                    |position: &usize| members.values().any(|listed| *listed == self.given[*position].address);
                 let lists = (0..self.given.len()).filter(is_listed).collect();
-                self.note(address, Said::Member { node, cluster, lists });
+                self.note(address, Response::Member { node, cluster, lists });
             }
         }
     }
 
     /// Records that no member has answered at this address. An earlier answer still counts.
     pub fn miss(&mut self, address: &str) {
-        if self.given.iter().any(|given| given.address == address && matches!(given.said, Said::Unasked)) {
-            self.note(address, Said::Nothing);
+        if self.given.iter().any(|given| given.address == address && matches!(given.response, Response::Unasked)) {
+            self.note(address, Response::Silent);
         }
     }
 
     /// Whether some endpoints were not asked yet.
     pub(super) fn is_open(&self) -> bool {
-        self.given.iter().any(|given| matches!(given.said, Said::Unasked))
+        self.given.iter().any(|given| matches!(given.response, Response::Unasked))
     }
 
     /// A given endpoint at which the chosen cluster has answered. Returned once, when the cluster is chosen.
@@ -162,9 +163,9 @@ impl ClusterChoice {
         self.home.take()
     }
 
-    fn note(&mut self, address: &str, said: Said) {
+    fn note(&mut self, address: &str, response: Response) {
         if let Some(given) = self.given.iter_mut().find(|given| given.address == address) {
-            given.said = said;
+            given.response = response;
         }
         if let Some(cluster) = self.decide() {
             self.choose(cluster);
@@ -196,28 +197,28 @@ impl ClusterChoice {
     fn claims(&self) -> Vec<Claim> {
         let mut claims: Vec<Claim> = Vec::new();
         for given in &self.given {
-            let Said::Member { cluster, .. } = &given.said else { continue };
+            let Response::Member { cluster, .. } = &given.response else { continue };
             if claims.iter().any(|claim| claim.cluster.id == cluster.id) {
                 continue;
             }
-            let (mut places, mut answers, mut heard) = (BTreeSet::new(), 0, BTreeSet::new());
-            for (place, Given { said, .. }) in self.given.iter().enumerate() {
-                if let Said::Member { node, cluster: same, lists } = said
+            let (mut positions, mut answers, mut heard) = (BTreeSet::new(), 0, BTreeSet::new());
+            for (position, Given { response, .. }) in self.given.iter().enumerate() {
+                if let Response::Member { node, cluster: same, lists } = response
                     && same.id == cluster.id
                 {
                     answers += 1;
                     heard.insert(*node);
-                    places.insert(place);
-                    places.extend(lists);
+                    positions.insert(position);
+                    positions.extend(lists);
                 }
             }
-            claims.push(Claim { cluster: *cluster, answers, heard, accounted: places.len() });
+            claims.push(Claim { cluster: *cluster, answers, heard, accounted: positions.len() });
         }
         claims
     }
 
     /// Explains why no request was sent to endpoints that answer, and what to do. `None` if no endpoint is the reason.
-    pub fn trouble(&self) -> Option<String> {
+    pub fn obstacle(&self) -> Option<String> {
         if let Some(chosen) = self.chosen {
             let others: Vec<String> =
                 self.others.iter().map(|(address, other)| format!("{address} belongs to cluster {other}")).collect();
@@ -229,27 +230,27 @@ impl ClusterChoice {
                 )
             });
         }
-        let said: Vec<String> = self.given.iter().map(Given::describe).collect();
-        let said = said.join("; ");
-        if self.given.iter().any(|given| matches!(given.said, Said::Member { .. })) {
+        let responses: Vec<String> = self.given.iter().map(Given::describe).collect();
+        let responses = responses.join("; ");
+        if self.given.iter().any(|given| matches!(given.response, Response::Member { .. })) {
             return Some(format!(
-                "the endpoints are not known to be of one cluster: {said}. Name endpoints of one cluster only, or \
+                "the endpoints are not known to be of one cluster: {responses}. Name endpoints of one cluster only, or \
                  start the members that do not answer"
             ));
         }
-        let waits = self.given.iter().any(|given| matches!(given.said, Said::Unfounded));
-        waits.then(|| format!("the cluster is not founded yet, which takes all of its members: {said}"))
+        let waits = self.given.iter().any(|given| matches!(given.response, Response::Unfounded));
+        waits.then(|| format!("the cluster is not founded yet, which takes all of its members: {responses}"))
     }
 }
 
 impl Given {
     fn describe(&self) -> String {
         let address = &self.address;
-        match &self.said {
-            Said::Unasked => format!("{address} was not asked in time"),
-            Said::Nothing => format!("{address} does not answer"),
-            Said::Unfounded => format!("{address} belongs to no cluster yet"),
-            Said::Member { cluster: ClusterFacts { id, members, .. }, .. } => {
+        match &self.response {
+            Response::Unasked => format!("{address} was not asked in time"),
+            Response::Silent => format!("{address} does not answer"),
+            Response::Unfounded => format!("{address} belongs to no cluster yet"),
+            Response::Member { cluster: ClusterFacts { id, members, .. }, .. } => {
                 let plural = if *members == 1 { "" } else { "s" };
                 format!("{address} belongs to cluster {id}, which has {members} member{plural}")
             }

@@ -9,7 +9,7 @@ use crate::{
 use alloc::{string::String, vec::Vec};
 
 /// The longest time for an unanswered attempt, as a multiple of `try_timeout`.
-const PATIENCE_MAX: u64 = 8;
+const TIMEOUT_GROWTH_MAX: u64 = 8;
 
 /// Maximum number of learned endpoints, as no cluster has more members.
 const LEARNED_MAX: usize = MEMBERS_MAX;
@@ -32,7 +32,7 @@ const UNLISTED_EVERY: u32 = 4;
 /// - a redirect does not lead to an endpoint whose last connection attempt failed; the ring still visits it;
 /// - the ring skips a learned endpoint while a given one is known to lead to the same member, and can be connected to;
 /// - the endpoint of a member that is not reported any more has been removed, or the report is outdated. Once a
-///   connection attempt has failed, the ring visits it seldom, and a new member may take its place.
+///   connection attempt has failed, the ring visits it seldom, and a new member may reuse its entry.
 #[derive(Clone, Debug)]
 pub(super) struct Links {
     /// The given endpoints, then the learned ones.
@@ -77,7 +77,7 @@ struct Link {
     asked: Option<Time>,
     /// How long an attempt, or connecting, may take here. A distant node may need longer than `try_timeout`. With a
     /// fixed timeout its answers would be lost with the connection every time.
-    patience: Span,
+    timeout: Span,
 }
 
 /// The state of a connection: Down -> Connecting -> Greeted -> Up -> Down. Each state can also go back to Down.
@@ -109,7 +109,7 @@ pub(super) enum Learned {
 }
 
 impl Link {
-    fn new(address: String, learned: Option<NodeId>, patience: Span) -> Self {
+    fn new(address: String, learned: Option<NodeId>, timeout: Span) -> Self {
         let (state, node) = (State::Down, learned);
         Self {
             state,
@@ -122,14 +122,14 @@ impl Link {
             unmade: false,
             members_asked: None,
             asked: None,
-            patience,
+            timeout,
         }
     }
 
     /// When the connection counts as dead, unless an answer arrives.
     fn silent_at(&self) -> Option<Time> {
         let asked = self.asked.filter(|_| matches!(self.state, State::Greeted { .. } | State::Up { .. }));
-        asked.map(|asked| asked + self.patience)
+        asked.map(|asked| asked + self.timeout)
     }
 }
 
@@ -183,7 +183,7 @@ impl Links {
         [current, self.links.iter().filter_map(Link::silent_at).min()].into_iter().flatten().min()
     }
 
-    /// A connection without an answer for longer than its patience.
+    /// A connection without an answer for longer than its timeout.
     pub fn silent(&self, now: Time) -> Option<EndpointId> {
         self.links.iter().position(|link| link.silent_at().is_some_and(|at| at <= now)).map(EndpointId)
     }
@@ -231,8 +231,8 @@ impl Links {
 
     /// Makes the endpoint with this address the current one.
     pub fn go_to(&mut self, address: &str) {
-        if let Some(place) = self.links.iter().position(|link| link.address == address) {
-            (self.current, self.ring) = (EndpointId(place), EndpointId(place));
+        if let Some(position) = self.links.iter().position(|link| link.address == address) {
+            (self.current, self.ring) = (EndpointId(position), EndpointId(position));
         }
     }
 
@@ -252,7 +252,7 @@ impl Links {
         let link = &mut self.links[endpoint.0];
         let State::Up { connection } = link.state else { return None };
         let asks = match link.members_asked {
-            Some(asked) => now.since(asked) >= link.patience,
+            Some(asked) => now.since(asked) >= link.timeout,
             None => leader.is_some(),
         };
         link.members_asked = if asks { Some(now) } else { link.members_asked };
@@ -280,11 +280,11 @@ impl Links {
         let link = Link::new(address.into(), Some(node), self.try_timeout);
         let is_full = self.links.len() - self.given >= LEARNED_MAX;
         let vacant = || self.links.iter().position(|link| is_full && link.is_unlisted && link.state == State::Down);
-        if let Some(place) = self.links.iter().position(|link| link.learned == Some(node)).or_else(vacant) {
-            let old = &mut self.links[place];
+        if let Some(position) = self.links.iter().position(|link| link.learned == Some(node)).or_else(vacant) {
+            let old = &mut self.links[position];
             // An existing connection is kept until it breaks.
             *old = Link { state: old.state, asked: old.asked, members_asked: old.members_asked, ..link };
-            return Learned::New(EndpointId(place));
+            return Learned::New(EndpointId(position));
         }
         if is_full {
             return Learned::TooMany;
@@ -303,23 +303,23 @@ impl Links {
         self.connect_at = time;
     }
 
-    pub fn patience(&self, endpoint: EndpointId) -> Span {
-        self.links[endpoint.0].patience
+    pub fn timeout(&self, endpoint: EndpointId) -> Span {
+        self.links[endpoint.0].timeout
     }
 
     /// No answer came in time: the next attempt may take twice as long.
-    pub fn grow_patient(&mut self, endpoint: EndpointId) {
-        let most = self.try_timeout.times(PATIENCE_MAX);
-        let patience = &mut self.links[endpoint.0].patience;
-        *patience = patience.times(2).min(most);
+    pub fn grow_timeout(&mut self, endpoint: EndpointId) {
+        let most = self.try_timeout.times(TIMEOUT_GROWTH_MAX);
+        let timeout = &mut self.links[endpoint.0].timeout;
+        *timeout = timeout.times(2).min(most);
     }
 
     /// Records a success. Redirects to this endpoint were right, and `took` is the time until the answer.
     pub fn progress(&mut self, endpoint: EndpointId, took: Option<Span>) {
         self.hops = 0;
-        let patience = &mut self.links[endpoint.0].patience;
+        let timeout = &mut self.links[endpoint.0].timeout;
         if let Some(took) = took {
-            *patience = Span(patience.0 / 2).max(took.times(2)).max(self.try_timeout);
+            *timeout = Span(timeout.0 / 2).max(took.times(2)).max(self.try_timeout);
         }
     }
 
@@ -355,7 +355,7 @@ impl Links {
     pub fn advance(&mut self) {
         let count = self.links.len();
         let mut ring = (1..=count).map(|step| (self.ring.0 + step) % count);
-        let next = ring.find(|place| *place != self.current.0 && !self.is_spare(*place));
+        let next = ring.find(|position| *position != self.current.0 && !self.is_spare(*position));
         // With a single endpoint, it is visited again and again.
         let next = next.map_or(self.current, EndpointId);
         self.laps = self.laps.wrapping_add(u32::from(next.0 <= self.ring.0));
@@ -365,19 +365,19 @@ impl Links {
     }
 
     /// Whether a learned endpoint is not needed, because its member is gone, or a given one leads to the same member.
-    fn is_spare(&self, place: usize) -> bool {
-        let link = &self.links[place];
+    fn is_spare(&self, position: usize) -> bool {
+        let link = &self.links[position];
         let given = &self.links[..self.given];
         let is_doubled = || given.iter().any(|given| given.node == link.node && !given.unmade);
         let is_gone = link.is_unlisted && link.unmade && !self.laps.is_multiple_of(UNLISTED_EVERY);
-        place >= self.given && (is_gone || is_doubled())
+        position >= self.given && (is_gone || is_doubled())
     }
 
     /// The first endpoint that is not down and satisfies `is_so`.
     pub fn find_alive(&self, is_so: impl Fn(EndpointId) -> bool) -> Option<EndpointId> {
         let mut links = self.links.iter().enumerate();
-        let found = links.find(|(place, link)| link.state != State::Down && is_so(EndpointId(*place)));
-        found.map(|(place, _)| EndpointId(place))
+        let found = links.find(|(position, link)| link.state != State::Down && is_so(EndpointId(*position)));
+        found.map(|(position, _)| EndpointId(position))
     }
 }
 
@@ -387,7 +387,7 @@ mod tests {
     use alloc::{format, vec};
 
     fn links(given: usize) -> Links {
-        let addresses = (0..given).map(|place| format!("a{place}")).collect();
+        let addresses = (0..given).map(|position| format!("a{position}")).collect();
         Links::new(addresses, EndpointId(0), Span::secs(1), Time::ZERO)
     }
 
@@ -444,7 +444,7 @@ mod tests {
         links.list(|node| node != NodeId(1));
         assert_eq!(walk(&mut links, 2), [1, 2], "the report may be outdated");
         links.lose(EndpointId(2));
-        assert_eq!(walk(&mut links, 4 * 17).iter().filter(|place| **place == 2).count(), 1);
+        assert_eq!(walk(&mut links, 4 * 17).iter().filter(|position| **position == 2).count(), 1);
         assert_eq!(links.learn(NodeId(20), "b20"), Learned::New(EndpointId(2)));
         assert_eq!(links.learn(NodeId(21), "b21"), Learned::TooMany);
     }
@@ -452,7 +452,7 @@ mod tests {
     #[test]
     fn members_that_send_a_client_to_each_other_do_not_keep_it_from_the_rest() {
         let mut links = links(4);
-        (0..4).for_each(|place| links.confirm(EndpointId(place), Tag(1), NodeId(place as u8)));
+        (0..4).for_each(|position| links.confirm(EndpointId(position), Tag(1), NodeId(position as u8)));
         let mut asked = vec![];
         for _ in 0..3 {
             // n0 knows no leader, and each next node names n0.

@@ -212,9 +212,9 @@ impl Client {
         self.drop_misleading_links(turn);
         self.fire_timers(turn);
         self.watches.wake(turn.now);
-        self.tend_session(turn);
-        self.tend_close(turn);
-        self.tend_links(turn);
+        self.update_session(turn);
+        self.update_close(turn);
+        self.update_links(turn);
         self.tend_watches(turn);
         self.send_what_can_go(turn);
         self.drop_unused_links(turn);
@@ -235,7 +235,7 @@ impl Client {
         let session = self.session.as_ref().filter(|_| self.stage == Stage::Open);
         let session = session.and_then(|session| match self.session_request {
             None => self.keep_alive_at(session),
-            Some(_) => (session.is_idle() && self.operations.first_queued().is_none()).then(|| session.doubtful_at()),
+            Some(_) => (session.is_idle() && self.operations.first_queued().is_none()).then(|| session.may_expire_at()),
         });
         let link = self.links.deadline(!self.operations.is_empty() || self.watches.want_link());
         let requests = Time::earlier(self.operations.next_due(), self.watches.deadline());

@@ -25,7 +25,7 @@ pub(super) struct Operation {
     /// Number of attempts refused because the node did not lead.
     pub leaderless: u32,
     /// Whether the last refusal was followed by an immediate redirect to the leader it named.
-    pub hurried: bool,
+    pub was_redirected: bool,
     /// The last refusal.
     pub refusal: Option<Refusal>,
     deadline: Time,
@@ -173,7 +173,7 @@ impl Operation {
     }
 
     /// Number of attempts that failed for other reasons than a node that does not lead.
-    pub fn setbacks(&self) -> u32 {
+    pub fn failed_attempts(&self) -> u32 {
         self.attempts - self.leaderless
     }
 
@@ -207,17 +207,17 @@ pub(super) struct Operations {
 impl Operations {
     pub fn insert(&mut self, tag: Tag, kind: Kind, phase: Phase, deadline: Time) {
         assert!(self.table.back().is_none_or(|(last, _)| *last < tag), "tags are unique and ascending");
-        let (attempts, leaderless, hurried) = (0, 0, false);
+        let (attempts, leaderless, was_redirected) = (0, 0, false);
         let operation =
-            Operation { kind, first_sent: None, attempts, leaderless, hurried, refusal: None, deadline, phase };
+            Operation { kind, first_sent: None, attempts, leaderless, was_redirected, refusal: None, deadline, phase };
         self.enlist(tag, operation.listing());
         self.table.push_back((tag, Some(operation)));
         self.in_hand += 1;
     }
 
     pub fn remove(&mut self, tag: Tag) {
-        let place = self.place(tag).expect("only an outstanding operation is removed");
-        let (_, operation) = &mut self.table[place];
+        let position = self.position(tag).expect("only an outstanding operation is removed");
+        let (_, operation) = &mut self.table[position];
         let listing = operation.as_ref().expect("only an outstanding operation is removed").listing();
         *operation = None;
         self.delist(tag, listing);
@@ -253,16 +253,16 @@ impl Operations {
     }
 
     pub fn get(&self, tag: Tag) -> Option<&Operation> {
-        self.table[self.place(tag)?].1.as_ref()
+        self.table[self.position(tag)?].1.as_ref()
     }
 
     pub fn get_mut(&mut self, tag: Tag) -> &mut Operation {
-        let place = self.place(tag).expect("only an outstanding operation is changed");
-        self.table[place].1.as_mut().expect("only an outstanding operation is changed")
+        let position = self.position(tag).expect("only an outstanding operation is changed");
+        self.table[position].1.as_mut().expect("only an outstanding operation is changed")
     }
 
     /// The slot of a tag, if it has one. Most tags belong to operations, so the first guess is usually right.
-    fn place(&self, tag: Tag) -> Option<usize> {
+    fn position(&self, tag: Tag) -> Option<usize> {
         let (first, _) = self.table.front()?;
         let guess = usize::try_from(tag.0.checked_sub(first.0)?).ok()?;
         match self.table.get(guess) {

@@ -17,7 +17,7 @@ const URGENT_RESERVE: usize = 8;
 
 impl Client {
     /// Gives up a session that may have expired, and starts the session request that is needed now.
-    pub(super) fn tend_session(&mut self, turn: &mut Turn) {
+    pub(super) fn update_session(&mut self, turn: &mut Turn) {
         if self.session_is_useless(turn.now) {
             self.give_up_session(turn, false);
         }
@@ -40,7 +40,9 @@ impl Client {
     /// Whether the session may have expired, and no operation in it can still get an answer.
     fn session_is_useless(&self, now: Time) -> bool {
         let executing = |tag| self.operations.get(tag).is_some_and(Operation::may_have_executed);
-        self.session.as_ref().is_some_and(|session| session.is_doubtful(now) && !session.in_flight().any(executing))
+        self.session
+            .as_ref()
+            .is_some_and(|session| session.may_have_expired(now) && !session.in_flight().any(executing))
     }
 
     fn wanted_session_request(&self, now: Time) -> Option<SessionRequest> {
@@ -66,7 +68,7 @@ impl Client {
     }
 
     /// Disconnects a closing client when nothing is left to do.
-    pub(super) fn tend_close(&mut self, turn: &mut Turn) {
+    pub(super) fn update_close(&mut self, turn: &mut Turn) {
         if matches!(self.stage, Stage::Closing(_)) && self.operations.is_empty() {
             self.stage = Stage::Closed;
             self.session = None;
@@ -79,18 +81,18 @@ impl Client {
     }
 
     /// Connects to the current endpoint if any operation waits for it, and gives up a connection that takes too long.
-    pub(super) fn tend_links(&mut self, turn: &mut Turn) {
+    pub(super) fn update_links(&mut self, turn: &mut Turn) {
         let endpoint = self.links.current();
         if let State::Connecting { until } = self.links.state(endpoint)
             && turn.now >= until
         {
-            self.links.grow_patient(endpoint);
+            self.links.grow_timeout(endpoint);
             turn.out.push(ClientOutput::Disconnect { endpoint });
             self.lose_link(turn, endpoint);
         }
         let endpoint = self.links.current();
         if (!self.operations.is_empty() || self.watches.want_link()) && self.links.may_connect(turn.now) {
-            self.links.set_state(endpoint, State::Connecting { until: turn.now + self.links.patience(endpoint) });
+            self.links.set_state(endpoint, State::Connecting { until: turn.now + self.links.timeout(endpoint) });
             turn.out.push(ClientOutput::Connect { endpoint });
         }
     }
@@ -99,8 +101,8 @@ impl Client {
         let Some(connection) = self.links.current_connection() else { return };
         let endpoint = self.links.current();
         let open = Try { endpoint, connection, since: turn.now, until: turn.now, inquiry: Inquiry::Sent };
-        let open = open.extended(turn.now, self.links.patience(endpoint));
-        let trusted = self.session.as_ref().is_some_and(|session| !session.is_doubtful(turn.now));
+        let open = open.extended(turn.now, self.links.timeout(endpoint));
+        let trusted = self.session.as_ref().is_some_and(|session| !session.may_have_expired(turn.now));
         let mut last = Tag(0);
         while let Some(tag) = self.operations.ready_after(last) {
             last = tag;

@@ -56,7 +56,7 @@ impl Session {
 
     /// Finishes a sequence number, and raises the mark up to the first one that is not finished.
     pub fn finish(&mut self, sequence: Sequence) {
-        let holder = self.place(sequence).and_then(|place| self.in_flight[place].take());
+        let holder = self.position(sequence).and_then(|position| self.in_flight[position].take());
         assert!(holder.is_some(), "a sequence is finished once");
         while let Some(None) = self.in_flight.front() {
             self.in_flight.pop_front();
@@ -65,13 +65,13 @@ impl Session {
     }
 
     pub fn holder(&self, sequence: Sequence) -> Option<Tag> {
-        self.in_flight[self.place(sequence)?]
+        self.in_flight[self.position(sequence)?]
     }
 
     /// The slot of a sequence number above the mark in `in_flight`.
-    fn place(&self, sequence: Sequence) -> Option<usize> {
+    fn position(&self, sequence: Sequence) -> Option<usize> {
         let above = usize::try_from(sequence.0.checked_sub(self.acked.0)?).ok()?;
-        above.checked_sub(1).filter(|place| *place < self.in_flight.len())
+        above.checked_sub(1).filter(|position| *position < self.in_flight.len())
     }
 
     pub fn in_flight(&self) -> impl Iterator<Item = Tag> {
@@ -88,7 +88,7 @@ impl Session {
 
     /// Records an answer to a request of this session that was sent at `sent`: the cluster saw the session then or
     /// later.
-    pub fn sign_of_life(&mut self, sent: Time) {
+    pub fn note_activity(&mut self, sent: Time) {
         self.heard = self.heard.max(sent);
         // The answer to a write that has waited shows little, and the next write may wait as long.
         self.is_held_back &= !self.is_idle();
@@ -107,12 +107,12 @@ impl Session {
     }
 
     /// From this time on the session may expire before a request sent now is executed.
-    pub fn doubtful_at(&self) -> Time {
+    pub fn may_expire_at(&self) -> Time {
         self.heard + Span(self.ttl.0 / 4 * 3)
     }
 
-    pub fn is_doubtful(&self, now: Time) -> bool {
-        now >= self.doubtful_at()
+    pub fn may_have_expired(&self, now: Time) -> bool {
+        now >= self.may_expire_at()
     }
 }
 
@@ -162,12 +162,12 @@ mod tests {
     fn a_session_known_late_is_trusted_for_a_quarter_of_its_lifetime() {
         let late = Time::ZERO + Span::secs(60);
         let session = Session::new(session().id(), Span::secs(10), Time::ZERO, late);
-        assert_eq!(session.doubtful_at(), late + Span::millis(2500));
+        assert_eq!(session.may_expire_at(), late + Span::millis(2500));
     }
 
     #[test]
-    fn a_lifetime_no_cluster_would_give_does_not_make_a_session_doubtful_at_once() {
+    fn a_lifetime_no_cluster_would_give_does_not_expire_a_session_at_once() {
         let session = Session::new(session().id(), Span::ZERO, Time::ZERO, Time::ZERO);
-        assert!(!session.is_doubtful(Time::ZERO) && session.is_doubtful(Time::ZERO + SESSION_TTL_MIN));
+        assert!(!session.may_have_expired(Time::ZERO) && session.may_have_expired(Time::ZERO + SESSION_TTL_MIN));
     }
 }

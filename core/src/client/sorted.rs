@@ -19,8 +19,8 @@ impl<T: Ord + Copy> Sorted<T> {
     pub fn insert(&mut self, value: T) {
         if self.0.back().is_none_or(|last| *last < value) {
             self.0.push_back(value);
-        } else if let Err(place) = self.0.binary_search(&value) {
-            self.0.insert(place, value);
+        } else if let Err(position) = self.0.binary_search(&value) {
+            self.0.insert(position, value);
         }
     }
 
@@ -29,8 +29,8 @@ impl<T: Ord + Copy> Sorted<T> {
             self.0.pop_front();
         } else if self.0.back() == Some(&value) {
             self.0.pop_back();
-        } else if let Ok(place) = self.0.binary_search(&value) {
-            self.0.remove(place);
+        } else if let Ok(position) = self.0.binary_search(&value) {
+            self.0.remove(position);
         }
     }
 

@@ -239,7 +239,7 @@ pub enum Note {
 pub enum Ignored {
     /// The node has stopped, has not finished opening, or has not entered the epoch of the message.
     NotRunning,
-    /// The sender has not said a valid `Hello` on this link.
+    /// The sender has not sent a valid `Hello` on this link.
     Unverified,
     /// The sender is not a member, or is this node itself.
     Stranger,
@@ -255,7 +255,7 @@ pub enum Ignored {
     OutOfRange,
     Duplicate,
     /// A refusal that names another incarnation of this node.
-    OtherLife,
+    OtherIncarnation,
     /// The completion of an unknown disk operation.
     UnknownOp,
     /// A request that a node with an incomplete log cannot answer.

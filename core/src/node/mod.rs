@@ -132,7 +132,7 @@ pub struct Node<S> {
     applied: Index,
     /// Whether the last step postponed the execution of batches, so that its output left first. Then the next step
     /// begins by executing them.
-    put_off: bool,
+    is_deferred: bool,
     /// The configurations that the log determines up to `applied`.
     history: ConfigurationHistory,
     /// The snapshot of the current state that is being taken.
@@ -242,7 +242,7 @@ impl<S: Service> Node<S> {
             journal,
             replica,
             applied: machine.applied(),
-            put_off: false,
+            is_deferred: false,
             history_peak: machine.service().history_size(),
             machine,
             history,
@@ -271,15 +271,15 @@ impl<S: Service> Node<S> {
         if !self.opened.is_empty() {
             out.extend(self.opened.drain(..).map(Output::Note));
         }
-        if self.put_off {
-            self.put_off = false;
+        if self.is_deferred {
+            self.is_deferred = false;
             self.execute_all(out);
         }
         match input {
-            Input::Peer { from, message } if self.speaks() => {
+            Input::Peer { from, message } if self.participates() => {
                 self.with_turn(out, |replica, turn| replica.receive(turn, from, message));
             }
-            Input::Transferring { peer } if self.speaks() => {
+            Input::Transferring { peer } if self.participates() => {
                 self.with_turn(out, |replica, turn| replica.transferring(turn, peer));
             }
             Input::Peer { .. } | Input::Transferring { .. } => {
@@ -317,7 +317,7 @@ impl<S: Service> Node<S> {
             },
             Input::DiskBlocked { blocked } => {
                 self.journal.block(blocked);
-                if self.speaks() {
+                if self.participates() {
                     self.with_turn(out, Replica::disk_changed);
                 }
             }
@@ -325,7 +325,7 @@ impl<S: Service> Node<S> {
                 // Reads are answered after all other input, so that messages of members do not wait behind long
                 // answers.
                 self.answer_reads(out);
-                self.tend_watches(out);
+                self.serve_watches(out);
                 let leaves = self.wake(out);
                 return self.settle(out, leaves);
             }
@@ -343,11 +343,11 @@ impl<S: Service> Node<S> {
             return None;
         }
         let next_expiry = self.machine.next_expiry();
-        let running = self.speaks();
+        let running = self.participates();
         if !self.opened.is_empty()
             || self.journal.wants_flush()
             || self.wants_step()
-            || self.answers() && !self.ready_reads.is_empty()
+            || self.serves_reads() && !self.ready_reads.is_empty()
             || running && self.watches.wants_turn()
             || running && (self.wants_to_execute() || self.replica.wants_turn(self.now, next_expiry))
         {
@@ -488,20 +488,20 @@ impl<S: Service> Node<S> {
     // ---- Inputs.
 
     fn link(&mut self, out: &mut Vec<Output>, peer: NodeId, up: bool) {
-        let speaks = self.speaks();
-        self.with_turn(out, |replica, turn| replica.link(turn, peer, up, speaks));
+        let participates = self.participates();
+        self.with_turn(out, |replica, turn| replica.link(turn, peer, up, participates));
     }
 
     /// Runs the timers and ends the driver's loop iteration. Returns whether the output contains something that others
     /// wait for.
     fn wake(&mut self, out: &mut Vec<Output>) -> bool {
         self.journal.wake(self.now, out);
-        if self.speaks() {
+        if self.participates() {
             self.with_turn(out, |replica, turn| replica.wake(turn));
             self.settle(out, false);
         }
         let leaves = self.is_awaited();
-        if self.speaks() {
+        if self.participates() {
             let Self { now, rng, journal, replica, machine, .. } = self;
             let has_executed = |session, sequence| machine.has_executed(session, sequence);
             replica.end_turn(&mut Turn { now: *now, rng, journal, out }, machine.next_expiry(), &has_executed);
@@ -512,12 +512,12 @@ impl<S: Service> Node<S> {
 
     /// Whether the node evaluates reads. A node that cannot finish its start because the disk is full still answers
     /// stale reads: everything it has executed is committed, and it may hold the last copy.
-    fn answers(&self) -> bool {
-        self.speaks() || self.phase == Phase::Opening
+    fn serves_reads(&self) -> bool {
+        self.participates() || self.phase == Phase::Opening
     }
 
     /// Whether the node takes part in the protocol.
-    fn speaks(&self) -> bool {
+    fn participates(&self) -> bool {
         matches!(self.phase, Phase::Running | Phase::HandingOver)
     }
 
@@ -526,12 +526,12 @@ impl<S: Service> Node<S> {
         if self.phase == Phase::Running && self.with_turn(out, Replica::begin_transfer) {
             self.phase = Phase::HandingOver;
         } else {
-            self.wind_up(out);
+            self.begin_stop(out);
         }
     }
 
-    fn wind_up(&mut self, out: &mut Vec<Output>) {
-        if self.speaks() {
+    fn begin_stop(&mut self, out: &mut Vec<Output>) {
+        if self.participates() {
             self.with_turn(out, Replica::shut_down);
         }
         let why = CloseReason::Stopping;
@@ -560,9 +560,9 @@ impl<S: Service> Node<S> {
         if self.phase == Phase::Running {
             self.go_on_with_snapshots(out);
         }
-        let puts_off = self.speaks() && self.has_much_to_execute() && (leaves || self.is_awaited());
-        self.put_off = puts_off && leaves;
-        if !puts_off {
+        let defers = self.participates() && self.has_much_to_execute() && (leaves || self.is_awaited());
+        self.is_deferred = defers && leaves;
+        if !defers {
             self.execute_all(out);
         }
         self.collect_reads(out);
@@ -580,9 +580,9 @@ impl<S: Service> Node<S> {
             self.with_turn(out, Replica::proceed_with_command);
         }
         if self.phase == Phase::HandingOver && self.with_turn(out, Replica::proceed_with_transfer) {
-            self.wind_up(out);
+            self.begin_stop(out);
         }
-        if self.phase == Phase::Stopping && self.is_wound_up(out) {
+        if self.phase == Phase::Stopping && self.is_ready_to_stop(out) {
             self.stop(out, Output::Stopped);
         }
     }
@@ -644,8 +644,8 @@ impl<S: Service> Node<S> {
             self.replica.note_state(index, state_hash);
             let Self { now, rng, journal, replica, answers, latencies, .. } = self;
             let turn = &mut Turn { now: *now, rng, journal, out };
-            for (place, waiter) in replica.take_placed(turn, index) {
-                reply(turn, latencies, waiter, answers[place].clone());
+            for (position, waiter) in replica.take_placed(turn, index) {
+                reply(turn, latencies, waiter, answers[position].clone());
             }
             let waiters = replica.take_waiters(turn, index);
             assert!(waiters.len() == 0 || waiters.len() == answers.len(), "one answer per command");
@@ -662,7 +662,7 @@ impl<S: Service> Node<S> {
 
     /// Whether nothing is left to write, or the disk does not take it within an election timeout. Records that were
     /// never written were never acknowledged.
-    fn is_wound_up(&mut self, out: &mut Vec<Output>) -> bool {
+    fn is_ready_to_stop(&mut self, out: &mut Vec<Output>) -> bool {
         let timeout = self.config.options.election_timeout;
         self.replica.is_settled() && !self.journal.wants_flush() && !self.journal.is_writing()
             || self.journal.waiting_since().is_some_and(|since| self.now.since(since) >= timeout)

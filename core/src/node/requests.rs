@@ -88,7 +88,7 @@ impl<S: Service> Node<S> {
 
     #[inline]
     fn submit(&mut self, out: &mut Vec<Output>, request: Request) -> Handled {
-        if !self.speaks() {
+        if !self.participates() {
             return Err(Refusal::NotReady);
         }
         if let Command::Request { payload, .. } = &request.command {
@@ -99,7 +99,7 @@ impl<S: Service> Node<S> {
     }
 
     fn read(&mut self, out: &mut Vec<Output>, mode: ReadMode, read: Read) -> Handled {
-        let is_ready = if mode == ReadMode::Stale { self.answers() } else { self.speaks() };
+        let is_ready = if mode == ReadMode::Stale { self.serves_reads() } else { self.participates() };
         // Without a state even a stale read has no answer. A restored state has the revision and the lease ids of the
         // old cluster until its start.
         if !is_ready || self.replica.has_lost_state() || self.origin().is_waiting() {
@@ -109,7 +109,7 @@ impl<S: Service> Node<S> {
         match mode {
             ReadMode::Leader => self.with_turn(out, |replica, turn| replica.read(turn, read)),
             ReadMode::Participant => self.with_turn(out, |replica, turn| replica.participant_read(turn, read)),
-            ReadMode::Stale => self.put_off_read(out, read),
+            ReadMode::Stale => self.queue_read(out, read),
         }
         Ok(None)
     }
@@ -149,7 +149,7 @@ impl<S: Service> Node<S> {
 
     /// A member without a leader accepts only stale watches, because it may be cut off from the others.
     fn may_watch(&self, watch: &[u8]) -> Result<(), Refusal> {
-        if !self.speaks() || self.replica.has_lost_state() || self.origin().is_waiting() {
+        if !self.participates() || self.replica.has_lost_state() || self.origin().is_waiting() {
             return Err(Refusal::NotReady);
         }
         let is_served = self.replica.leader().is_some() || self.machine.service().is_stale_watch(watch);
@@ -157,12 +157,12 @@ impl<S: Service> Node<S> {
     }
 
     /// Sends events of watches.
-    pub(super) fn tend_watches(&mut self, out: &mut Vec<Output>) {
-        if self.speaks() && !self.watches.is_empty() {
+    pub(super) fn serve_watches(&mut self, out: &mut Vec<Output>) {
+        if self.participates() && !self.watches.is_empty() {
             let progresses = !self.replica.lacks_batches() || self.watches.progresses(self.applied);
             let (follows, timeout) =
                 (self.replica.leader().is_some() && progresses, self.config.options.election_timeout);
-            self.watches.tend(self.machine.service(), self.now, follows, timeout, out);
+            self.watches.maintain(self.machine.service(), self.now, follows, timeout, out);
             self.watches.serve(self.machine.service(), out);
         }
     }
@@ -170,12 +170,12 @@ impl<S: Service> Node<S> {
     /// Queues the reads that may be answered now.
     pub(super) fn collect_reads(&mut self, out: &mut Vec<Output>) {
         while let Some(reads) = self.replica.take_confirmed(self.applied) {
-            reads.into_iter().for_each(|read| self.put_off_read(out, read));
+            reads.into_iter().for_each(|read| self.queue_read(out, read));
         }
     }
 
     /// Queues a read. It is answered at the end of the loop iteration, or once its client accepts data again.
-    fn put_off_read(&mut self, out: &mut Vec<Output>, read: Read) {
+    fn queue_read(&mut self, out: &mut Vec<Output>, read: Read) {
         if let Err(read) = self.ready_reads.push(read, self.config.options.reads_max) {
             out.push(overloaded(&read));
         }
@@ -184,7 +184,7 @@ impl<S: Service> Node<S> {
     /// Answers reads up to [`ANSWERS_PER_STEP`], and in addition one read of a slow client, so that other clients
     /// cannot starve it.
     pub(super) fn answer_reads(&mut self, out: &mut Vec<Output>) {
-        if !self.answers() {
+        if !self.serves_reads() {
             return;
         }
         if let Some(read) = self.ready_reads.next_slow() {

@@ -527,7 +527,7 @@ impl Replica {
         why: LinkRefusal,
     ) {
         if (nonce, incarnation) != (self.links.nonce, self.incarnation) {
-            return turn.ignore(Ignored::OtherLife);
+            return turn.ignore(Ignored::OtherIncarnation);
         }
         // A member of the same cluster knows this id with another disk or a later incarnation, so this node must not
         // vote. A stranger cannot stop a node that has founded. Before the founding, any refusal means a wrong setting.

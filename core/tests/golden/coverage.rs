@@ -26,7 +26,7 @@ names!(NOTES, Note {
 
 names!(REASONS, Ignored {
     NotRunning {}, Unverified {}, Stranger {}, Unasked {}, OldView {}, NotProposed {}, Impostor {}, OutOfRange {},
-    Duplicate {}, OtherLife {}, UnknownOp {}, Incomplete {}, Leased {}
+    Duplicate {}, OtherIncarnation {}, UnknownOp {}, Incomplete {}, Leased {}
 });
 
 /// The names that do not appear as a node's trace event in `text`, the concatenation of all scripts.

@@ -180,7 +180,7 @@ fn a_member_of_an_unknown_cluster_is_asked_nothing_and_believed_nothing() {
 }
 
 #[test]
-fn a_client_stays_with_its_cluster_when_another_one_takes_a_members_place() {
+fn a_client_stays_with_its_cluster_when_another_one_answers_at_a_members_address() {
     let mut rig = Rig::new(2);
     rig.read(0).up(0).value(0, 0);
     // n0 dies, n1 is down, and a cluster with one member is founded at n0's address.

@@ -220,7 +220,7 @@ fn a_session_that_nobody_keeps_alive_is_not_trusted_with_another_write() {
 }
 
 #[test]
-fn a_doubtful_session_takes_no_new_writes_while_an_old_one_is_open_in_it() {
+fn a_session_that_may_have_expired_takes_no_new_writes() {
     let mut rig = Rig::with(1, ClientOptions { try_timeout: Span::secs(60), ..options() });
     rig.submit(0, Access::Write, Span::secs(40)).up(0).registered(0, 1).pass(Span::secs(29));
     rig.submit(1, Access::Write, Span::secs(60));

@@ -7,7 +7,7 @@
 use crate::service::KeyRange;
 use alloc::{collections::BTreeSet, vec::Vec};
 
-/// Equal intervals share one place.
+/// Equal intervals share one entry.
 #[derive(Clone, Debug)]
 struct Interval<W> {
     keys: KeyRange,
@@ -52,8 +52,8 @@ impl<W> Default for KeyIndex<W> {
 
 impl<W: Ord + Copy> KeyIndex<W> {
     pub fn insert(&mut self, keys: KeyRange, watcher: W) {
-        if let Ok(place) = self.sorted.binary_search_by(|interval| interval.keys.cmp(&keys)) {
-            let watchers = &mut self.sorted[place].watchers;
+        if let Ok(position) = self.sorted.binary_search_by(|interval| interval.keys.cmp(&keys)) {
+            let watchers = &mut self.sorted[position].watchers;
             self.empty -= usize::from(watchers.is_empty());
             watchers.insert(watcher);
         } else if let Some(interval) = self.recent.iter_mut().find(|interval| interval.keys == keys) {
@@ -68,18 +68,18 @@ impl<W: Ord + Copy> KeyIndex<W> {
     }
 
     pub fn remove(&mut self, keys: &KeyRange, watcher: W) {
-        if let Ok(place) = self.sorted.binary_search_by(|interval| interval.keys.cmp(keys)) {
-            let watchers = &mut self.sorted[place].watchers;
+        if let Ok(position) = self.sorted.binary_search_by(|interval| interval.keys.cmp(keys)) {
+            let watchers = &mut self.sorted[position].watchers;
             if watchers.remove(&watcher) && watchers.is_empty() {
                 self.empty += 1;
             }
             if 2 * self.empty > self.sorted.len() {
                 self.rebuild();
             }
-        } else if let Some(place) = self.recent.iter().position(|interval| interval.keys == *keys) {
-            self.recent[place].watchers.remove(&watcher);
-            if self.recent[place].watchers.is_empty() {
-                self.recent.swap_remove(place);
+        } else if let Some(position) = self.recent.iter().position(|interval| interval.keys == *keys) {
+            self.recent[position].watchers.remove(&watcher);
+            if self.recent[position].watchers.is_empty() {
+                self.recent.swap_remove(position);
             }
         }
     }
@@ -106,7 +106,7 @@ impl<W: Ord + Copy> KeyIndex<W> {
         }
         let middle = begin.midpoint(end);
         let parts = [Some(middle), self.measure(begin, middle), self.measure(middle + 1, end)];
-        let end_of = |place: &usize| self.sorted[*place].keys.end.as_ref();
+        let end_of = |position: &usize| self.sorted[*position].keys.end.as_ref();
         let farthest = parts.into_iter().flatten().max_by(|one, other| match (end_of(one), end_of(other)) {
             (Some(one), Some(other)) => one.cmp(other),
             (one, other) => one.is_none().cmp(&other.is_none()),

@@ -327,7 +327,7 @@ impl Watches {
     /// Ends all but the stale watches if this node has not followed the log for an election timeout: it has no leader,
     /// or cannot get the batches that it lacks. Tells clients their progress if they could otherwise miss events after
     /// a reconnect.
-    pub fn tend<S: Service>(
+    pub fn maintain<S: Service>(
         &mut self,
         service: &S,
         now: Time,
@@ -345,14 +345,14 @@ impl Watches {
         }
         if now >= self.progress_at && (self.seen, self.oldest) != self.progress_seen {
             (self.progress_at, self.progress_seen) = (now + PROGRESS_INTERVAL, (self.seen, self.oldest));
-            self.tell_progress(service);
+            self.report_progress(service);
         }
     }
 
     /// Tells a client in step its progress once the last revision that it knows is in the older half of the history. So
     /// its next watch can continue from there. The number of these responses grows only with the logarithm of the
     /// number of changes.
-    fn tell_progress<S: Service>(&mut self, service: &S) {
+    fn report_progress<S: Service>(&mut self, service: &S) {
         let middle = Revision(service.oldest().0.midpoint(self.seen.0));
         let is_late = |watch: &Watch| !watch.is_behind && watch.reported < middle;
         let late: Vec<Id> = self.watches.iter().filter(|(_, watch)| is_late(watch)).map(|(id, _)| *id).collect();

@@ -158,7 +158,7 @@ impl World {
     fn serve(&mut self) {
         let mut out = Vec::new();
         self.now = self.now + Span::millis(300);
-        self.watches.tend(&self.service, self.now, true, Span::secs(1), &mut out);
+        self.watches.maintain(&self.service, self.now, true, Span::secs(1), &mut out);
         self.watches.serve(&self.service, &mut out);
         for output in out {
             let Output::Reply { connection, response } = output else { panic!("{output:?}") };
@@ -211,8 +211,8 @@ impl World {
                 self.clients.retain(|id, _| id.0 != connection);
             }
             15 if !self.clients.is_empty() => {
-                let place = self.draw(self.clients.len() as u64) as usize;
-                let id = *self.clients.keys().nth(place).unwrap();
+                let position = self.draw(self.clients.len() as u64) as usize;
+                let id = *self.clients.keys().nth(position).unwrap();
                 let credit = self.draw(3000) as u32;
                 self.watches.add_credit(id, credit).unwrap();
             }
@@ -241,7 +241,7 @@ fn every_watch_gets_each_event_once_in_order_and_whole_revisions() {
         for client in world.clients.values() {
             assert_eq!(world.missing(client, Revision(u64::MAX)), []);
         }
-        counts = core::array::from_fn(|place| counts[place] + world.counts[place]);
+        counts = core::array::from_fn(|position| counts[position] + world.counts[position]);
         (0..3).for_each(|connection| world.watches.forget(ConnectionId(connection)));
         assert_eq!((world.watches.bytes, world.watches.queue.len()), (0, 0));
     }
@@ -275,7 +275,7 @@ fn watches_end_when_no_leader_is_known_for_an_election_timeout() {
     let (mut world, timeout, mut out) = (World::new(1), Span::secs(1), Vec::new());
     world.watch(3, Revision(1));
     let mut tend = |at: u64, has_leader| {
-        world.watches.tend(&world.service, Time::ZERO + Span::millis(at), has_leader, timeout, &mut out);
+        world.watches.maintain(&world.service, Time::ZERO + Span::millis(at), has_leader, timeout, &mut out);
         out.len()
     };
     assert_eq!([tend(0, false), tend(900, true), tend(1000, false), tend(1999, false)], [0; 4]);
@@ -310,7 +310,7 @@ fn a_compaction_tells_clients_their_progress() {
     let mut responses = |world: &mut World, at| {
         out.clear();
         world.watches.see_changes(&world.service);
-        world.watches.tend(&world.service, Time::ZERO + Span::secs(at), true, Span::secs(1), &mut out);
+        world.watches.maintain(&world.service, Time::ZERO + Span::secs(at), true, Span::secs(1), &mut out);
         world.watches.serve(&world.service, &mut out);
         out.len()
     };

@@ -81,7 +81,7 @@ pub fn find_cluster(addresses: &[String], timeout: Span) -> io::Result<ClusterId
             return Ok(cluster);
         }
     }
-    Err(io::Error::other(choice.trouble().unwrap_or_else(|| errors.join("; "))))
+    Err(io::Error::other(choice.obstacle().unwrap_or_else(|| errors.join("; "))))
 }
 
 /// A connection to one node for requests in sequence.

@@ -71,7 +71,7 @@ kinds! {
     Learned { Counted Chosen CommitIndex Fetched Recovered Implied } never { Journal };
     // The variants after `never` need a malicious member or a broken disk, which are not simulated.
     Ignored {
-        NotRunning Unverified Unasked OldView NotProposed Duplicate OtherLife Incomplete Leased
+        NotRunning Unverified Unasked OldView NotProposed Duplicate OtherIncarnation Incomplete Leased
     } never { Stranger Impostor OutOfRange UnknownOp };
     // A leader stops itself for its state only if no majority can agree with it.
     Fault { Disk Refused Removed } never { Divergence State };
