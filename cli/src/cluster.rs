@@ -1,6 +1,7 @@
 //! `ios cluster`: shows and changes the configuration of a running cluster.
 
 use crate::{
+    config,
     connection::endpoints,
     exit::{Exit, Failure},
     options::{Format, Global},
@@ -9,13 +10,10 @@ use crate::{
 use clap::Subcommand;
 use iosdb_client::{ChangeError, Changed, Operator, ask};
 use iosdb_core::{
-    configuration::ConfigurationDraft,
     level,
     membership::{Edit, EditError, Setting},
     message::{Admin, ClientRequest, ClientResponse, InForce},
-    units::{duration, size},
 };
-use std::{fmt::Display, str::FromStr};
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum Cluster {
@@ -26,9 +24,8 @@ pub enum Cluster {
     #[command(before_help = "Examples:\n  ios cluster set quorum=all-in\n  \
                              ios cluster set window=128 lease=300ms/500ppm\n  ios cluster set lease=off")]
     Set {
-        /// quorum=SYSTEM, window=N, lease=DURATION/ERROR or off, session_ttl=DURATION (only longer),
-        /// history_bytes=SIZE, index_exclusivity=true|false or implicit_commit=true|false
-        #[arg(required = true, value_name = "SETTING=VALUE", value_parser = setting)]
+        #[arg(required = true, value_name = "SETTING=VALUE", value_parser = config::parse_change)]
+        #[arg(help = format!("Values as in ios.toml, for these settings: {}", config::changeable_keys()))]
         settings: Vec<Setting>,
     },
     /// Let the cluster use what this version adds. Older programs cannot open its data directories any more
@@ -36,28 +33,6 @@ pub enum Cluster {
     /// Upgrade the program of every member first.
     #[command(before_help = "Example:\n  ios cluster upgrade")]
     Upgrade,
-}
-
-fn setting(text: &str) -> Result<Setting, String> {
-    fn read<T: FromStr<Err: Display>>(value: &str) -> Result<T, String> {
-        value.parse().map_err(|error: T::Err| error.to_string())
-    }
-    // `ios config show` prints settings with spaces and quotes.
-    match text.split_once('=').map(|(key, value)| (key.trim(), value.trim().trim_matches('"'))) {
-        Some(("quorum", value)) => read(value).map(Setting::Quorum),
-        Some(("window", value)) => read(value).map(Setting::Window),
-        Some(("lease", "off")) => Ok(Setting::Lease(None)),
-        Some(("lease", value)) => read(value).map(|lease| Setting::Lease(Some(lease))),
-        Some(("session_ttl", value)) => duration(value).map(Setting::SessionTtl).map_err(|error| error.to_string()),
-        Some(("history_bytes", value)) => size(value).map(Setting::HistoryBytes).map_err(|error| error.to_string()),
-        Some(("index_exclusivity", value)) => read(value).map(Setting::IndexExclusivity),
-        Some(("implicit_commit", value)) => read(value).map(Setting::ImplicitCommit),
-        Some((key, _)) => Err(format!(
-            "{key} cannot be changed while the cluster runs; quorum, window, lease, session_ttl, history_bytes, \
-             index_exclusivity and implicit_commit can"
-        )),
-        None => Err("expected SETTING=VALUE, such as window=128".to_owned()),
-    }
 }
 
 pub fn run(global: &Global, command: &Cluster) -> Result<Exit, Failure> {
@@ -120,21 +95,19 @@ fn upgrade(global: &Global) -> Result<Exit, Failure> {
 }
 
 fn print(in_force: &InForce, global: &Global) -> Result<Exit, Failure> {
-    let ConfigurationDraft { quorum, window, lease, session_ttl, history_bytes, .. } = &in_force.draft;
-    let ConfigurationDraft { index_exclusivity, implicit_commit, .. } = in_force.draft;
-    let lease = lease.map_or("off".to_owned(), |lease| lease.to_string());
+    let values = config::cluster_values(&in_force.draft);
     match global.output.unwrap_or(Format::Simple) {
-        Format::Json => line(serde_json::json!({
-            "epoch": in_force.epoch.0, "first": in_force.first.0, "quorum": quorum.to_string(), "window": window,
-            "lease": lease, "session_ttl": session_ttl.to_string(), "history_bytes": history_bytes,
-            "index_exclusivity": index_exclusivity, "implicit_commit": implicit_commit,
-        }))?,
+        Format::Json => {
+            let epoch = [("epoch", in_force.epoch.0.into()), ("first", in_force.first.0.into())];
+            let values = values.iter().map(|(key, value)| (*key, config::to_json(value)));
+            line(serde_json::Value::from_iter(epoch.into_iter().chain(values)))?;
+        }
         Format::Simple | Format::Table | Format::Wide => {
-            line(format_args!("quorum={quorum} window={window} lease={lease}"))?;
-            line(format_args!(
-                "session_ttl={session_ttl} history_bytes={history_bytes} index_exclusivity={index_exclusivity} \
-                 implicit_commit={implicit_commit}"
-            ))?;
+            let pairs: Vec<_> =
+                values.iter().map(|(key, value)| format!("{key}={}", value.trim_matches('"'))).collect();
+            // Two lines, to fit a terminal.
+            let (first, second) = pairs.split_at(pairs.len() / 2);
+            line(format_args!("{}\n{}", first.join(" "), second.join(" ")))?;
             print_epoch(in_force)?;
         }
     }

@@ -27,7 +27,7 @@ impl ServeCommand<'_> {
     /// The command line with absolute paths. None if a path or a setting has unprintable characters.
     pub fn text(&self) -> Option<String> {
         let mut words = Vec::new();
-        for (name, value) in config::lasting_variables() {
+        for (name, value) in config::persistent_variables() {
             words.push(format!("{name}={}", quoted(&value)));
         }
         words.push(quoted(&program()));

@@ -150,7 +150,7 @@ pub struct Load {
 
 fn persistence(text: &str) -> Result<Persistence, String> {
     let named = Persistence::ALL.into_iter().find(|(name, _)| *name == text);
-    named.map(|(_, persistence)| persistence).ok_or_else(|| match Persistence::in_place_of(text) {
+    named.map(|(_, persistence)| persistence).ok_or_else(|| match Persistence::replacement_for(text) {
         Some(mode) => format!("use {mode} instead"),
         None => format!("choose one of {}", Persistence::ALL.map(|(name, _)| name).join(", ")),
     })

@@ -140,15 +140,16 @@ fn to_text(file: &str, settings: &[ResolvedSetting], origin: bool) -> String {
     let mut text = String::new();
     let mut table = None;
     for resolved in settings {
-        if table != Some((&resolved.section, resolved.table_line)) {
+        if table != Some((resolved.section, resolved.table_line)) {
             let blank = if text.is_empty() { "" } else { "\n" };
             let heading =
                 if resolved.section == "member" { "[[member]]".to_owned() } else { format!("[{}]", resolved.section) };
             text += &format!("{blank}{heading}\n");
             if origin && resolved.section == "cluster" {
-                text += "# These only found a cluster. Later its data directories decide: see `ios cluster show`.\n";
+                text +=
+                    "# These only bootstrap a cluster. Later its data directories decide: see `ios cluster show`.\n";
             }
-            table = Some((&resolved.section, resolved.table_line));
+            table = Some((resolved.section, resolved.table_line));
         }
         let setting = format!("{} = {}", resolved.key, resolved.value);
         text += &match origin {
@@ -168,8 +169,7 @@ fn origin_text(file: &str, origin: &Origin) -> String {
 }
 
 fn to_json(file: &str, setting: &ResolvedSetting) -> Value {
-    // The TOML of a setting is valid JSON, except for strings in single quotes.
-    let value = serde_json::from_str(&setting.value).unwrap_or_else(|_| Value::from(setting.value.trim_matches('\'')));
+    let value = super::to_json(&setting.value);
     let origin = origin_text(file, &setting.origin);
     json!({ "section": setting.section, "key": setting.key, "value": value, "origin": origin })
 }

@@ -206,9 +206,8 @@ impl Translation {
 
     fn member(&mut self, id: usize, entry: &IniEntry<'_>, peer: &str, client: &str) {
         let blank = if self.members.is_empty() { "" } else { "\n" };
-        let text = |text: &str| quoted(text).expect("a text can be written");
         // All lines of a member, and the blank line before it, come from one line of the old file.
-        let lines = format!("{blank}[[member]]\nid = {id}\npeer = {}\nclient = {}", text(peer), text(client));
+        let lines = format!("{blank}[[member]]\nid = {id}\npeer = {}\nclient = {}", quoted(peer), quoted(client));
         self.members.extend(lines.split('\n').map(|text| Line { text: text.to_owned(), from: entry.line }));
     }
 
@@ -228,26 +227,25 @@ impl Translation {
         let add = |table: &mut Vec<Line>, key: &str, value: String| {
             table.push(Line { text: format!("{key} = {value}"), from: entry.line });
         };
-        let text = |text: &str| quoted(text).expect("a text can be written");
         let switch = || entry.switch().map(|on| on.to_string());
         let count = |least: i64| entry.number(least, i64::MAX).map(|number| number.to_string());
         match entry.key {
-            "DelegateReplication" => add(&mut self.node, "delegate", text(&delegate(entry)?)),
-            "QuorumSystem" => add(&mut self.cluster, "quorum", text(entry.text()?)),
+            "DelegateReplication" => add(&mut self.node, "delegate", quoted(delegate(entry)?)),
+            "QuorumSystem" => add(&mut self.cluster, "quorum", quoted(entry.text()?)),
             "IndexExclusivity" => add(&mut self.cluster, "index_exclusivity", switch()?),
             "ImplicitWindowCommit" => add(&mut self.cluster, "implicit_commit", switch()?),
             "ParticipantHandle" => {
-                add(&mut self.node, "participant", text(if entry.switch()? { "forward" } else { "redirect" }));
+                add(&mut self.node, "participant", quoted(if entry.switch()? { "forward" } else { "redirect" }));
             }
-            "ParticipantResponse" => add(&mut self.node, "participant", text(entry.text()?)),
+            "ParticipantResponse" => add(&mut self.node, "participant", quoted(entry.text()?)),
             "ParticipantRead" => add(&mut self.node, "participant_read", switch()?),
             "ExplicitCommit" => add(&mut self.node, "explicit_commit", switch()?),
-            "ThriftyQuorum" => add(&mut self.node, "thrifty", text(if entry.switch()? { "on" } else { "off" })),
+            "ThriftyQuorum" => add(&mut self.node, "thrifty", quoted(if entry.switch()? { "on" } else { "off" })),
             "WindowSize" => add(&mut self.cluster, "window", count(1)?),
             "Length" => add(&mut self.node, "length", count(1)?),
             "SnapshotInterval" => add(&mut self.node, "snapshot_interval", count(0)?),
             "BatchInterval" => {
-                add(&mut self.node, "batch_interval", text(&format!("{}ms", entry.number(0, 3_600_000)?)))
+                add(&mut self.node, "batch_interval", quoted(format!("{}ms", entry.number(0, 3_600_000)?)))
             }
             "MaxBatch" => self.max_batch(entry, all)?,
             "Name" | "Application" => self.application(entry)?,
@@ -258,8 +256,8 @@ impl Translation {
             }
             "DumpPersistentStorage" => add(&mut self.unsafe_table, "forget", switch()?),
             "PersistenceMode" => match persistence(entry)? {
-                "none" => add(&mut self.unsafe_table, "persistence", text("none")),
-                mode => add(&mut self.journal, "persistence", text(mode)),
+                "none" => add(&mut self.unsafe_table, "persistence", quoted("none")),
+                mode => add(&mut self.journal, "persistence", quoted(mode)),
             },
             other => unreachable!("{other} is known and not translated"),
         }
@@ -301,7 +299,7 @@ fn delegate(entry: &IniEntry<'_>) -> Result<String, ConfigError> {
 fn persistence<'e>(entry: &'e IniEntry<'_>) -> Result<&'e str, ConfigError> {
     match entry.text()? {
         mode @ ("none" | "dsync" | "direct") => Ok(mode),
-        mode => Persistence::in_place_of(mode).ok_or_else(|| entry.must_be("none, fsync, dsync, osync or direct")),
+        mode => Persistence::replacement_for(mode).ok_or_else(|| entry.must_be("none, fsync, dsync, osync or direct")),
     }
 }
 

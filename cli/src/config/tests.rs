@@ -4,7 +4,7 @@ use super::*;
 use expect_test::{Expect, expect};
 use iosdb_core::{
     configuration::Lease,
-    options::{Delegate, JournalOptions, Participant, Seal, Thrifty},
+    options::{self, Delegate, JournalOptions, Participant, Seal, Thrifty},
     quorum::QuorumSpec,
     time::Span,
 };
@@ -115,7 +115,6 @@ seal_idle = "20ms"
 #[test]
 fn every_key_sets_its_option() {
     let file = ClusterFile::parse("ios.toml", &format!("{EVERY_KEY}{MEMBERS}")).unwrap();
-    // Written out in full: a new option does not compile until it is tested here.
     let options = Options {
         heartbeat: Span::millis(16),
         election_timeout: Span::millis(170),
@@ -141,10 +140,9 @@ fn every_key_sets_its_option() {
             segment_records: 1900,
             seal: Seal::Eager,
             seal_idle: Span::millis(20),
-            persistence: options::Persistence::Durable,
+            ..JournalOptions::default()
         },
-        addresses: default_options().addresses,
-        launch: None,
+        ..default_options()
     };
     let draft = ConfigurationDraft {
         members: vec![NodeId(0), NodeId(2)],
@@ -164,7 +162,7 @@ fn every_key_sets_its_option() {
     let tls = TlsFiles { certificate: "a.pem".into(), key: "b.pem".into(), client_ca: Some("c.pem".into()) };
     assert_eq!(file.tls, Some(tls));
     assert_eq!(file.etcd_version.to_string(), "3.6.5");
-    assert_eq!(file.limits, ClientLimits { connections: 21, memory: 22_000_000, idle: Span::secs(23) });
+    assert_eq!((file.limits.connections, file.limits.memory, file.limits.idle), (21, 22_000_000, Span::secs(23)));
 }
 
 #[test]
@@ -201,7 +199,7 @@ fn unsynced_writes_need_the_unsafe_section() {
             r#"ios.toml:2: persistence in [journal] must be "dsync", "odsync" or "direct" ("none" only in [unsafe]): use "dsync" instead, which is as safe"#
         ]],
     );
-    assert_eq!(Persistence::in_place_of("osync"), Some("odsync"));
+    assert_eq!(Persistence::replacement_for("osync"), Some("odsync"));
 }
 
 #[test]
@@ -220,7 +218,7 @@ fn unknown_keys_are_reported_with_line_and_suggestion() {
     );
     check(
         &MEMBERS.replace("peer", "peers"),
-        expect!["ios.toml:2: [member] lacks peer, which must be a text in quotes"],
+        expect![[r#"ios.toml:4: unknown key "peers" in [member]; did you mean "peer"?"#]],
     );
 }
 
@@ -380,7 +378,7 @@ fn members_need_distinct_ids_and_addresses() {
     check(&MEMBERS.replace("id = 2", "id = 64"), expect!["ios.toml: member n64: ids go from 0 to 63"]);
     check(
         &MEMBERS.replace("id = 2", ""),
-        expect!["ios.toml:2: [member] lacks id, which must be a whole number from 0 to 255"],
+        expect!["ios.toml:2: [member] lacks id, which must be a whole number from 0 to 63"],
     );
     check(
         &MEMBERS.replace("127.0.0.3:8090", "127.0.0.1:8080"),
@@ -423,4 +421,30 @@ fn a_local_cluster_does_not_inherit_automatic_replacement() {
     std::fs::write(&file, format!("[node]\nreplace = \"auto\"\nmax_batch = 7\n{}", single_member_file())).unwrap();
     let (settings, _) = ClusterFile::without_members(file.path()).unwrap();
     assert_eq!(settings, "[node]\nmax_batch = 7\n");
+}
+
+/// Fails if two rows have the same field, as after copying a row.
+#[test]
+fn each_setting_has_its_own_field() {
+    let values = |draft: &Draft| settings::SETTINGS.iter().map(|setting| (setting.write)(draft)).collect::<Vec<_>>();
+    for setting in settings::SETTINGS {
+        let mut draft = Draft::default();
+        let before = values(&draft);
+        if ["7", "5MB", "7s", "true"].iter().any(|text| setting.set_text(&mut draft, text).is_ok()) {
+            let changed = before.iter().zip(values(&draft)).filter(|(before, after)| *before != after).count();
+            assert!(changed <= 1, "{} changes {changed} settings", setting.key);
+        }
+    }
+}
+
+#[test]
+fn cluster_set_takes_the_values_of_the_file() {
+    let mut draft = ConfigurationDraft::default();
+    let cluster = EVERY_KEY.lines().skip(2).take_while(|line| !line.starts_with('['));
+    cluster.for_each(|line| parse_change(line).unwrap().apply(&mut draft));
+    let file = ClusterFile::parse("ios.toml", &format!("{EVERY_KEY}{MEMBERS}")).unwrap();
+    assert_eq!(cluster_values(&draft), cluster_values(file.configuration.draft()));
+    assert_eq!(parse_change("history_bytes=16MB"), parse_change("history_bytes = 16_000_000"));
+    assert!(parse_change("heartbeat=1s").unwrap_err().contains("these can: quorum, window"));
+    assert!(parse_change("session_ttl=60").unwrap_err().contains("must be a duration"));
 }

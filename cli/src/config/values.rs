@@ -1,301 +1,177 @@
-//! How each type of setting is written in TOML, and which values it accepts.
+//! The types of settings: which values each accepts, and how it is written in TOML.
 
-use iosdb_core::{
-    configuration::{Lease, NoLease},
-    options::{Delegate, Participant, Seal, Thrifty},
-    quorum::QuorumSpec,
-    time::Span,
-    units,
-};
-use iosdb_gateway::Version;
+use iosdb_core::{configuration::Lease, ids::NodeId, options::Thrifty, time::Span, units};
 use iosdb_server::disk::Persistence;
-use std::{fmt, path::PathBuf};
+use std::{fmt::Display, ops::RangeBounds, path::PathBuf, str::FromStr};
 use toml::de::DeValue;
 
-/// A type that can be read from and written as a TOML value.
-pub trait TomlValue: Sized {
-    /// A description of valid values for errors: "... must be {EXPECTED}".
-    const EXPECTED: &'static str;
+type Reader<T> = Box<dyn Fn(&DeValue<'_>) -> Result<T, String>>;
+type Writer<T> = Box<dyn Fn(&T) -> Option<String>>;
 
-    /// The error is a detail to append to the description of valid values, or empty.
-    fn read(value: &DeValue<'_>) -> Result<Self, String>;
+/// The type of a setting whose field is a `T`. [`Setting`](super::settings::Setting) describes the three parts.
+pub(super) struct ValueType<T> {
+    expected: String,
+    read: Reader<T>,
+    write: Writer<T>,
+}
 
-    /// The value as TOML; `None` if only a missing key has this meaning.
-    fn write(&self) -> Option<String>;
+impl<T: 'static> ValueType<T> {
+    fn new(
+        expected: &str,
+        read: impl Fn(&DeValue<'_>) -> Result<T, String> + 'static,
+        write: impl Fn(&T) -> Option<String> + 'static,
+    ) -> Self {
+        Self { expected: expected.to_owned(), read: Box::new(read), write: Box::new(write) }
+    }
+
+    /// The field only lets the compiler infer `T`.
+    pub fn expected(&self, _field: &T) -> String {
+        self.expected.clone()
+    }
+
+    pub fn read(&self, value: &DeValue<'_>) -> Result<T, String> {
+        (self.read)(value)
+    }
+
+    pub fn write(&self, value: &T) -> Option<String> {
+        (self.write)(value)
+    }
+
+    /// A setting without a default.
+    pub fn optional(self) -> ValueType<Option<T>> {
+        let Self { expected, read, write } = self;
+        ValueType::new(&expected, move |value| read(value).map(Some), move |value| write(value.as_ref()?))
+    }
+
+    /// Bounds for a field that the core does not validate.
+    pub fn within(self, range: impl RangeBounds<T> + 'static, expected: &str) -> Self
+    where
+        T: PartialOrd + Display,
+    {
+        let check = move |value| if range.contains(&value) { Ok(value) } else { Err(out_of_range(value)) };
+        Self::new(expected, move |value| (self.read)(value).and_then(&check), self.write)
+    }
 }
 
 /// `text` as a TOML string, with quotes and escapes.
-pub fn quoted(text: impl fmt::Display) -> Option<String> {
-    Some(toml::Value::String(text.to_string()).to_string())
+pub fn quoted(text: impl Display) -> String {
+    toml::Value::String(text.to_string()).to_string()
 }
 
-/// Reads a string that must be one of `words`, and returns its meaning.
-pub fn one_of<T: Copy>(value: &DeValue<'_>, words: &[(&str, T)]) -> Result<T, String> {
-    let text = value.as_str().ok_or_else(String::new)?;
-    match words.iter().find(|(word, _)| *word == text) {
-        Some((_, meaning)) => Ok(*meaning),
-        None => Err(format!("\"{text}\" is unknown")),
-    }
+/// A value that [`ValueType::write`] has returned, as JSON.
+pub fn to_json(toml: &str) -> serde_json::Value {
+    // It is valid JSON already, except for strings in single quotes.
+    serde_json::from_str(toml).unwrap_or_else(|_| toml.trim_matches('\'').into())
 }
 
-fn integer(value: &DeValue<'_>) -> Result<i128, String> {
+fn as_string(value: &impl Display) -> Option<String> {
+    Some(quoted(value))
+}
+
+fn as_literal(value: &impl Display) -> Option<String> {
+    Some(value.to_string())
+}
+
+fn out_of_range(value: impl Display) -> String {
+    format!("{value} is out of range")
+}
+
+fn string<'v>(value: &'v DeValue<'_>) -> Result<&'v str, String> {
+    value.as_str().ok_or_else(String::new)
+}
+
+fn integer<T: TryFrom<i128>>(value: &DeValue<'_>) -> Result<T, String> {
     let number = value.as_integer().ok_or_else(String::new)?;
-    i128::from_str_radix(&number.as_str().replace('_', ""), number.radix()).map_err(|error| error.to_string())
+    let number = i128::from_str_radix(&number.as_str().replace('_', ""), number.radix());
+    let number = number.map_err(|error| error.to_string())?;
+    number.try_into().map_err(|_| out_of_range(number))
 }
 
-macro_rules! integer_setting {
-    ($($type:ty: $expected:literal;)*) => {$(
-        impl TomlValue for $type {
-            const EXPECTED: &'static str = $expected;
-            fn read(value: &DeValue<'_>) -> Result<Self, String> {
-                let number = integer(value)?;
-                number.try_into().map_err(|_| format!("{number} is out of range"))
-            }
-            fn write(&self) -> Option<String> {
-                Some(self.to_string())
-            }
-        }
-    )*};
+fn parse<T: FromStr<Err: Display>>(text: &str) -> Result<T, String> {
+    text.parse().map_err(|error: T::Err| error.to_string())
 }
 
-integer_setting! {
-    u8: "a whole number from 0 to 255";
-    u32: "a whole number, not negative";
-    u64: "a whole number, not negative";
-    usize: "a whole number, not negative";
+pub(super) fn number<T: TryFrom<i128> + Display + 'static>() -> ValueType<T> {
+    ValueType::new("a whole number, not negative", integer, as_literal)
 }
 
-impl TomlValue for bool {
-    const EXPECTED: &'static str = "true or false";
-    fn read(value: &DeValue<'_>) -> Result<Self, String> {
-        value.as_bool().ok_or_else(String::new)
-    }
-    fn write(&self) -> Option<String> {
-        Some(self.to_string())
-    }
-}
-
-impl TomlValue for String {
-    const EXPECTED: &'static str = "a text in quotes";
-    fn read(value: &DeValue<'_>) -> Result<Self, String> {
-        value.as_str().map(str::to_owned).ok_or_else(String::new)
-    }
-    fn write(&self) -> Option<String> {
-        quoted(self)
-    }
-}
-
-impl TomlValue for Span {
-    const EXPECTED: &'static str = "a duration in quotes, such as \"50ms\"";
-    fn read(value: &DeValue<'_>) -> Result<Self, String> {
-        let text = value.as_str().ok_or_else(String::new)?;
-        units::duration(text).map_err(|error| format!("\"{text}\": {error}"))
-    }
-    fn write(&self) -> Option<String> {
-        quoted(self)
-    }
-}
-
-/// A setting that counts bytes.
-pub struct Size<T>(pub T);
-
-impl<T: TomlValue + TryFrom<u64>> TomlValue for Size<T> {
-    const EXPECTED: &'static str = "a size, such as 4096 or \"16MB\"";
-    fn read(value: &DeValue<'_>) -> Result<Self, String> {
-        let Some(text) = value.as_str() else { return T::read(value).map(Size) };
+pub(super) fn size<T: TryFrom<i128> + Display + 'static>() -> ValueType<T> {
+    let read = |value: &DeValue<'_>| {
+        let Some(text) = value.as_str() else { return integer(value) };
         let bytes = units::size(text).map_err(|error| format!("\"{text}\": {error}"))?;
-        T::try_from(bytes).map(Size).map_err(|_| format!("\"{text}\" is out of range"))
-    }
-    fn write(&self) -> Option<String> {
-        self.0.write()
-    }
+        T::try_from(bytes.into()).map_err(|_| out_of_range(quoted(text)))
+    };
+    ValueType::new("a size, such as 4096 or \"16MB\"", read, as_literal)
 }
 
-impl TomlValue for QuorumSpec {
-    const EXPECTED: &'static str = "a quorum system in quotes, such as \"majority\"";
-    fn read(value: &DeValue<'_>) -> Result<Self, String> {
-        value.as_str().ok_or_else(String::new)?.parse().map_err(|error| format!("{error}"))
-    }
-    fn write(&self) -> Option<String> {
-        quoted(self)
-    }
+pub(super) fn duration() -> ValueType<Span> {
+    let parse = |text: &str| units::duration(text).map_err(|error| format!("\"{text}\": {error}"));
+    ValueType::new("a duration in quotes, such as \"50ms\"", move |value| parse(string(value)?), as_string)
 }
 
-impl TomlValue for Persistence {
-    const EXPECTED: &'static str = "\"dsync\", \"odsync\" or \"direct\" (\"none\" only in [unsafe])";
-    fn read(value: &DeValue<'_>) -> Result<Self, String> {
-        if let Some(mode) = value.as_str().and_then(Persistence::in_place_of) {
-            return Err(format!("use \"{mode}\" instead, which is as safe"));
-        }
-        let durable = Persistence::ALL.into_iter().filter(|(_, persistence)| *persistence != Persistence::None);
-        one_of(value, &durable.collect::<Vec<_>>())
-    }
-    fn write(&self) -> Option<String> {
-        if *self == Persistence::None { None } else { quoted(self.name()) }
-    }
+pub(super) fn boolean() -> ValueType<bool> {
+    switch(false, true)
 }
 
-/// Records are written without a sync, so acknowledged writes do not survive a power loss.
-pub struct UnsafePersistence(pub Persistence);
-
-impl TomlValue for UnsafePersistence {
-    const EXPECTED: &'static str = "\"none\"";
-    fn read(value: &DeValue<'_>) -> Result<Self, String> {
-        one_of(value, &[("none", Persistence::None)]).map(UnsafePersistence)
-    }
-    fn write(&self) -> Option<String> {
-        if self.0 == Persistence::None { quoted("none") } else { None }
-    }
+/// A boolean that selects one of two values.
+pub(super) fn switch<T: Copy + PartialEq + 'static>(off: T, on: T) -> ValueType<T> {
+    let read = move |value: &DeValue<'_>| Ok(if value.as_bool().ok_or_else(String::new)? { on } else { off });
+    ValueType::new("true or false", read, move |value| as_literal(&(*value == on)))
 }
 
-impl TomlValue for Thrifty {
-    const EXPECTED: &'static str = "\"auto\", \"on\" or \"off\"";
-    fn read(value: &DeValue<'_>) -> Result<Self, String> {
-        // Older files have a boolean here.
-        match value.as_bool() {
-            Some(true) => Ok(Thrifty::On),
-            Some(false) => Ok(Thrifty::Off),
-            None => value.as_str().ok_or_else(String::new)?.parse(),
-        }
-    }
-    fn write(&self) -> Option<String> {
-        quoted(self)
-    }
+/// A string with the text form of `T`.
+pub(super) fn parsed<T: FromStr<Err: Display> + Display + 'static>(expected: &str) -> ValueType<T> {
+    ValueType::new(expected, |value| parse(string(value)?), as_string)
 }
 
-impl TomlValue for Delegate {
-    const EXPECTED: &'static str = "\"none\", \"forwarder\", or the number of members that take turns, such as \"2\"";
-    fn read(value: &DeValue<'_>) -> Result<Self, String> {
-        value.as_str().ok_or_else(String::new)?.parse()
-    }
-    fn write(&self) -> Option<String> {
-        quoted(self)
-    }
+/// One of these strings.
+pub(super) fn choice<T: Copy + PartialEq + 'static>(choices: &[(&'static str, T)]) -> ValueType<T> {
+    let expected: Vec<_> = choices.iter().map(|(name, _)| quoted(name)).collect();
+    let (by_name, by_value) = (choices.to_vec(), choices.to_vec());
+    let read = move |value: &DeValue<'_>| {
+        let text = string(value)?;
+        by_name.iter().find(|it| it.0 == text).map(|it| it.1).ok_or_else(|| format!("\"{text}\" is unknown"))
+    };
+    ValueType::new(&expected.join(" or "), read, move |value| as_string(&by_value.iter().find(|it| it.1 == *value)?.0))
 }
 
-impl TomlValue for Participant {
-    const EXPECTED: &'static str = "\"redirect\" or \"forward\"";
-    fn read(value: &DeValue<'_>) -> Result<Self, String> {
-        value.as_str().ok_or_else(String::new)?.parse()
-    }
-    fn write(&self) -> Option<String> {
-        quoted(self)
-    }
+pub(super) fn path() -> ValueType<PathBuf> {
+    let write = |path: &PathBuf| as_string(&path.display());
+    ValueType::new("the path of a file in quotes", |value| string(value).map(PathBuf::from), write)
 }
 
-impl TomlValue for Seal {
-    const EXPECTED: &'static str = "\"lazy\" or \"eager\"";
-    fn read(value: &DeValue<'_>) -> Result<Self, String> {
-        one_of(value, &[("lazy", Seal::Lazy), ("eager", Seal::Eager)])
-    }
-    fn write(&self) -> Option<String> {
-        quoted(match self {
-            Seal::Lazy => "lazy",
-            Seal::Eager => "eager",
-        })
-    }
+pub(super) fn address() -> ValueType<String> {
+    parsed("\"host:port\"")
 }
 
-/// The setting `replace`: who decides that an empty data directory takes the place of a lost disk.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Replace {
-    Manual,
-    Auto,
+/// A number, or a name such as `"n2"`.
+pub(super) fn member_id() -> ValueType<NodeId> {
+    let read = |value: &DeValue<'_>| match value.as_str() {
+        Some(name) => name.strip_prefix('n').unwrap_or(name).parse().map(NodeId).map_err(|_| String::new()),
+        None => integer(value).map(NodeId),
+    };
+    ValueType::new(&format!("a whole number from 0 to {}", NodeId::LIMIT - 1), read, |id| as_literal(&id.0))
 }
 
-impl TomlValue for Replace {
-    const EXPECTED: &'static str = "\"manual\" or \"auto\"";
-    fn read(value: &DeValue<'_>) -> Result<Self, String> {
-        one_of(value, &[("manual", Replace::Manual), ("auto", Replace::Auto)])
-    }
-    fn write(&self) -> Option<String> {
-        quoted(match self {
-            Replace::Manual => "manual",
-            Replace::Auto => "auto",
-        })
-    }
+pub(super) fn lease() -> ValueType<Option<Lease>> {
+    let read = |value: &DeValue<'_>| Some(string(value)?).filter(|text| *text != "off").map(parse).transpose();
+    let write = |lease: &Option<Lease>| Some(lease.map_or(quoted("off"), quoted));
+    ValueType::new("\"off\", or a duration and a maximum clock error, such as \"300ms/500ppm\"", read, write)
 }
 
-/// The setting `lease`; `None` is written as `"off"`.
-pub struct LeaseSetting(pub Option<Lease>);
-
-impl TomlValue for LeaseSetting {
-    const EXPECTED: &'static str = "\"off\", or a duration and a maximum clock error, such as \"300ms/500ppm\"";
-    fn read(value: &DeValue<'_>) -> Result<Self, String> {
-        match value.as_str().ok_or_else(String::new)? {
-            "off" => Ok(LeaseSetting(None)),
-            text => text.parse().map(|lease| LeaseSetting(Some(lease))).map_err(|error: NoLease| error.to_string()),
-        }
-    }
-    fn write(&self) -> Option<String> {
-        self.0.as_ref().map_or_else(|| quoted("off"), quoted)
-    }
+/// A boolean stands for `"on"` or `"off"`.
+pub(super) fn thrifty() -> ValueType<Thrifty> {
+    let read = |value: &DeValue<'_>| switch(Thrifty::Off, Thrifty::On).read(value).or_else(|_| parse(string(value)?));
+    ValueType::new("\"auto\", \"on\" or \"off\"", read, as_string)
 }
 
-/// The path of a file; a missing one is not written.
-pub struct OptionalPath(pub Option<PathBuf>);
-
-impl TomlValue for OptionalPath {
-    const EXPECTED: &'static str = "the path of a file in quotes";
-    fn read(value: &DeValue<'_>) -> Result<Self, String> {
-        String::read(value).map(|path| OptionalPath(Some(path.into())))
-    }
-    fn write(&self) -> Option<String> {
-        self.0.as_ref().and_then(|path| quoted(path.display()))
-    }
-}
-
-impl TomlValue for Version {
-    const EXPECTED: &'static str = "a version of etcd in quotes, such as \"3.5.30\"";
-    fn read(value: &DeValue<'_>) -> Result<Self, String> {
-        String::read(value)?.parse()
-    }
-    fn write(&self) -> Option<String> {
-        quoted(self)
-    }
-}
-
-/// The setting `clients_max`: the most connections from clients.
-pub struct ClientsMax(pub usize);
-
-impl TomlValue for ClientsMax {
-    const EXPECTED: &'static str = "a whole number from 1 to 1000000";
-    fn read(value: &DeValue<'_>) -> Result<Self, String> {
-        match usize::read(value)? {
-            number @ 1..=1_000_000 => Ok(ClientsMax(number)),
-            number => Err(format!("{number} is out of range")),
-        }
-    }
-    fn write(&self) -> Option<String> {
-        self.0.write()
-    }
-}
-
-/// The setting `clients_memory`: bytes buffered for all clients. The minimum leaves room for one large answer.
-pub struct ClientsMemory(pub usize);
-
-impl TomlValue for ClientsMemory {
-    const EXPECTED: &'static str = "a size of at least \"4MiB\"";
-    fn read(value: &DeValue<'_>) -> Result<Self, String> {
-        match Size::<usize>::read(value)?.0 {
-            bytes if bytes < 4 << 20 => Err(format!("{bytes} is too small")),
-            bytes => Ok(ClientsMemory(bytes)),
-        }
-    }
-    fn write(&self) -> Option<String> {
-        self.0.write()
-    }
-}
-
-/// The setting `max_state_bytes`. `None` stands for a part of the machine's memory.
-pub struct StateMax(pub Option<u64>);
-
-impl TomlValue for StateMax {
-    const EXPECTED: &'static str = Size::<u64>::EXPECTED;
-    fn read(value: &DeValue<'_>) -> Result<Self, String> {
-        Size::read(value).map(|Size(bytes)| StateMax(Some(bytes)))
-    }
-    fn write(&self) -> Option<String> {
-        self.0.map(|bytes| bytes.to_string())
-    }
+/// The durable modes of persistence.
+pub(super) fn sync_mode() -> ValueType<Persistence> {
+    let durable: Vec<_> = Persistence::ALL.into_iter().filter(|(_, mode)| *mode != Persistence::None).collect();
+    let ValueType { read, write, .. } = choice(&durable);
+    let read = move |value: &DeValue<'_>| match value.as_str().and_then(Persistence::replacement_for) {
+        Some(mode) => Err(format!("use \"{mode}\" instead, which is as safe")),
+        None => read(value),
+    };
+    ValueType::new("\"dsync\", \"odsync\" or \"direct\" (\"none\" only in [unsafe])", read, write)
 }

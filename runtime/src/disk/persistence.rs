@@ -36,7 +36,7 @@ impl Persistence {
 
     /// The mode that replaces a mode of earlier versions and of the prototype. Those modes also synced file timestamps,
     /// which cost a write and protected nothing.
-    pub fn in_place_of(name: &str) -> Option<&'static str> {
+    pub fn replacement_for(name: &str) -> Option<&'static str> {
         match name {
             "fsync" => Some(Persistence::Dsync.name()),
             "osync" | "o_sync" => Some(Persistence::Odsync.name()),

@@ -1,0 +1,266 @@
+//! The table of all settings. Reading, suggestions for unknown keys, `ios config show`, `ios cluster set` and `show`,
+//! and the reference in `docs/configuration.md` derive from it.
+//!
+//! A new setting is a field in the struct where it acts, with its default there, and a row here. Then
+//! `UPDATE_EXPECT=1 cargo test -p iosdb reference` rewrites the reference.
+
+use super::{
+    ClusterFile, Member, Replace,
+    values::{self, ValueType, boolean, choice, duration, number, parsed, path, size, switch},
+};
+use iosdb_core::{
+    configuration::ConfigurationDraft,
+    membership::Setting as Change,
+    options::{self, Seal},
+};
+use iosdb_server::disk::Persistence;
+use std::path::PathBuf;
+use toml::de::DeValue;
+
+/// The values that the rows set, before they are validated together.
+#[derive(Default)]
+pub(super) struct Draft {
+    pub file: ClusterFile,
+    pub cluster: ConfigurationDraft,
+    /// The `[[member]]` that is being read.
+    pub member: Member,
+    pub certificate: Option<PathBuf>,
+    pub key: Option<PathBuf>,
+    pub client_ca: Option<PathBuf>,
+}
+
+/// A row of the table.
+pub(super) struct Setting {
+    pub section: &'static str,
+    pub key: &'static str,
+    #[cfg(test)]
+    pub description: &'static str,
+    /// The valid values, for the sentence "... must be {expected}".
+    pub expected: fn(&Draft) -> String,
+    /// The error is a detail to append to that sentence, or empty.
+    pub read: fn(&mut Draft, &DeValue<'_>) -> Result<(), String>,
+    /// The value as TOML. `None` if only a missing key has this meaning.
+    pub write: fn(&Draft) -> Option<String>,
+    /// The request that gives the value to a running cluster, if that is possible.
+    pub change: Option<fn(&Draft) -> Change>,
+}
+
+/// A row is a description and `key: type => field of Draft;`. `, Change::X` before the `;` is for `ios cluster set`.
+macro_rules! settings {
+    ($([$section:literal] $($(#[doc = $doc:literal])+ $key:ident: $type:expr => $($field:ident).+ $(, $change:path)?;)+)+) => {
+        pub(super) static SETTINGS: &[Setting] = &[$($(Setting {
+            section: $section,
+            key: stringify!($key),
+            #[cfg(test)]
+            description: concat!($($doc),+),
+            expected: |draft| ValueType::expected(&$type, &draft.$($field).+),
+            read: |draft, value| $type.read(value).map(|value| draft.$($field).+ = value),
+            write: |draft| $type.write(&draft.$($field).+),
+            change: settings!(@change $($field).+ $(, $change)?),
+        },)+)+];
+    };
+    (@change $($field:ident).+) => { None };
+    (@change $($field:ident).+, $change:path) => { Some(|draft| $change(Clone::clone(&draft.$($field).+))) };
+}
+
+settings! {
+    ["cluster"]
+    /// The quorum system for both phases.
+    quorum: parsed("a quorum system in quotes, such as \"majority\"") => cluster.quorum, Change::Quorum;
+    /// How many log indexes may be in flight: index i is proposed only when all up to i - `window` are committed.
+    window: number() => cluster.window, Change::Window;
+    /// Leader leases: the leader serves reads alone for a bounded time, and relies on clocks.
+    lease: values::lease() => cluster.lease, Change::Lease;
+    /// A client session expires after this much log time without a request. In a running cluster it can only grow.
+    session_ttl: duration() => cluster.session_ttl, Change::SessionTtl;
+    /// Automatic compaction: the store discards its oldest revisions when its history takes more bytes than this.
+    /// Until then they can be read and watched.
+    history_bytes: size() => cluster.history_bytes, Change::HistoryBytes;
+    /// Guarantees that no index ever carries two different client batches. A new leader then proposes a window of
+    /// no-ops first.
+    index_exclusivity: boolean() => cluster.index_exclusivity, Change::IndexExclusivity;
+    /// Commits by index: an `Accept` of index i also states that everything up to i - `window` is committed, and has no
+    /// commit index.
+    implicit_commit: boolean() => cluster.implicit_commit, Change::ImplicitCommit;
+
+    ["member"]
+    /// The number of the member. It never changes.
+    id: values::member_id() => member.id;
+    /// The address for other members.
+    peer: values::address() => member.peer;
+    /// The address for clients: the native protocol, gRPC and HTTP.
+    client: values::address() => member.client;
+    /// A further address that serves the same as `client`.
+    http: values::address().optional() => member.http;
+    /// A further address that serves the same as `client`. etcd clients learn it, and it can have TLS.
+    etcd: values::address().optional() => member.etcd;
+    /// An address that serves only health checks and metrics.
+    metrics: values::address().optional() => member.metrics;
+    /// Where the member listens for other members, if not at `peer`.
+    listen_peer: values::address().optional() => member.listen.peer;
+    /// Where the member listens for clients, if not at `client`.
+    listen_client: values::address().optional() => member.listen.client;
+    /// Where the member listens for HTTP, if not at `http`.
+    listen_http: values::address().optional() => member.listen.http;
+    /// Where the member listens for etcd clients, if not at `etcd`.
+    listen_etcd: values::address().optional() => member.listen.etcd;
+    /// Where the member listens for health checks and metrics, if not at `metrics`.
+    listen_metrics: values::address().optional() => member.listen.metrics;
+
+    ["node"]
+    /// With "auto", a member whose data directory is empty joins the running cluster and takes the vote of its old
+    /// disk; `--init` is refused. This is off by default, because a wrong path or a disk that is not mounted looks like
+    /// a lost disk, and the real one would lose its vote permanently.
+    replace: choice(&[("manual", Replace::Manual), ("auto", Replace::Auto)]) => file.replace;
+    /// With `replace = "auto"`, a new disk takes the vote after a quorum of the other members has not heard from the
+    /// old one for this long.
+    replace_after: duration() => file.replace_after;
+    /// The version that this member reports to etcd clients. Raise it for a client that refuses older versions. It
+    /// changes nothing in what Ios serves.
+    etcd_version: parsed("a version of etcd in quotes, such as \"3.5.30\"") => file.etcd_version;
+    /// The limit of client connections, for all protocols and addresses together.
+    clients_max: number().within(1..=1_000_000, "a whole number from 1 to 1000000") => file.limits.connections;
+    /// The memory budget of all client connections together, for incomplete requests and unsent responses.
+    clients_memory: size().within(4 << 20.., "a size of at least \"4MiB\"") => file.limits.memory;
+    /// The idle timeout: a connection without requests and responses for this long is closed. Zero means never.
+    clients_idle: duration() => file.limits.idle;
+    /// The storage quota. While keys and values take more bytes than this, the member refuses requests that add to
+    /// them. Deletions, leases and reads go on. The default is a quarter of the memory that the process may use.
+    max_state_bytes: size().optional() => file.max_state_bytes;
+    /// The TLS certificate of this member for etcd clients, followed by those of intermediate authorities, as PEM.
+    /// With it, the `etcd` address speaks only TLS.
+    etcd_certificate: path().optional() => certificate;
+    /// The private key of `etcd_certificate`, as PEM.
+    etcd_key: path().optional() => key;
+    /// Certificate authorities for mutual TLS, as PEM. etcd clients then need a certificate from one of them.
+    etcd_client_ca: path().optional() => client_ca;
+    /// Whether the leader announces each committed batch at once, instead of with its next message.
+    explicit_commit: boolean() => file.options.explicit_commit;
+    /// Whether a batch is sent only to a quorum, and to the other members if the quorum does not respond in time.
+    thrifty: values::thrifty() => file.options.thrifty;
+    /// Which members run phase 2 for this member while it leads.
+    delegate: parsed("\"none\", \"forwarder\", or the number of members that take turns, such as \"2\"")
+        => file.options.delegate;
+    /// What a follower does with writes and leader reads. Requests from inside its own process, such as those over
+    /// HTTP, are always forwarded.
+    participant: parsed("\"redirect\" or \"forward\"") => file.options.participant;
+    /// Whether this member serves quorum reads, which involve no leader.
+    participant_read: boolean() => file.options.participant_read;
+    /// The maximum number of requests in one batch.
+    max_batch: number() => file.options.max_batch;
+    /// The maximum payload of one batch. A larger request gets a batch of its own.
+    max_batch_bytes: size() => file.options.max_batch_bytes;
+    /// The minimum time for which a leader holds a batch open for more requests. With zero, batching is adaptive: it
+    /// waits only for clients that were recently active, and at most a millisecond.
+    batch_interval: duration() => file.options.batch_interval;
+    /// Backpressure: the maximum number of requests that wait to be proposed. Further ones are refused as overloaded.
+    queue_max: number() => file.options.queue_max;
+    /// The maximum number of leader reads, and of quorum reads, that wait for a confirmation or for the log to be
+    /// applied. Also the maximum number of reads of both kinds that then wait for their response.
+    reads_max: number() => file.options.reads_max;
+    /// The threshold of the slow request log, which shows the time of each phase. Zero turns it off.
+    slow_request: duration() => file.options.slow_request;
+    /// A snapshot is taken after this many batches. With zero, only `snapshot_growth` and `length` cause snapshots.
+    snapshot_interval: number() => file.options.snapshot_interval;
+    /// A snapshot is also taken when the log has grown by this many bytes since the last one, and by at least the size
+    /// of that one. So restart time and log size follow the size of the state, and snapshots never write more bytes
+    /// than the log. Another one follows a compaction that discards this many bytes of history, and at least half as
+    /// many as remain in the state. Zero turns both rules off.
+    snapshot_growth: size() => file.options.snapshot_growth;
+    /// The maximum number of batches in the log. At half of it a snapshot is taken. At the limit, the leader refuses
+    /// writes as overloaded until a snapshot is complete. The limit must allow for all batches that are written while a
+    /// snapshot is sent to a peer. Otherwise a newer snapshot replaces that one, and the transfer starts again.
+    length: number() => file.options.length;
+    /// The same limit in bytes. Memory, disk space and restart time grow with it.
+    length_bytes: size() => file.options.length_bytes;
+    /// The part of a snapshot that is encoded, written and sent in one step.
+    snapshot_block: size() => file.options.snapshot_block;
+    /// The highest level of the cluster that this member supports. With a lower value than the default it behaves like
+    /// an older version, so that a rolling upgrade can be rolled back.
+    level: number() => file.options.level;
+
+    ["timing"]
+    /// The interval between the heartbeats of a leader.
+    heartbeat: duration() => file.options.heartbeat;
+    /// How long a follower waits for a silent leader before it starts an election. A random jitter of up to the same
+    /// length is added. If the connection to the leader broke, it waits only for a quarter of this or two heartbeats,
+    /// whichever is longer.
+    election_timeout: duration() => file.options.election_timeout;
+
+    ["journal"]
+    /// How log records are synced to the disk.
+    persistence: values::sync_mode() => file.persistence;
+    /// The size of a segment file, including header and id table.
+    segment_bytes: size() => file.options.journal.segment_bytes;
+    /// The maximum number of records in one segment. Each needs a slot in the id table.
+    segment_records: number() => file.options.journal.segment_records;
+    /// When a record is acknowledged: after the sync of its data ("lazy"), or after a second sync of its slot in the
+    /// id table ("eager"), with which recovery can locate corruption in the newest records too.
+    seal: choice(&[("lazy", Seal::Lazy), ("eager", Seal::Eager)]) => file.options.journal.seal;
+    /// How long slots of the id table wait for another group commit before they are written alone. While group commits
+    /// continue, one of them writes the slots after four times this time.
+    seal_idle: duration() => file.options.journal.seal_idle;
+
+    ["unsafe"]
+    /// Records are written without a sync, so acknowledged writes do not survive a power loss.
+    persistence: choice(&[("none", Persistence::None)]) => file.persistence;
+    /// Nothing is written to the disk. A member that stops must never return, because it would break its promises.
+    forget: switch(options::Persistence::Durable, options::Persistence::None) => file.options.journal.persistence;
+}
+
+/// The names of the sections, in the order of the table.
+pub(super) fn sections() -> Vec<&'static str> {
+    let mut sections: Vec<_> = SETTINGS.iter().map(|setting| setting.section).collect();
+    sections.dedup();
+    sections
+}
+
+pub(super) fn in_section(section: &str) -> impl Iterator<Item = &'static Setting> + Clone {
+    SETTINGS.iter().filter(move |setting| setting.section == section)
+}
+
+impl Setting {
+    /// Sets the value in `draft`. The error is a complete message.
+    pub fn set(&self, draft: &mut Draft, value: &DeValue<'_>) -> Result<(), String> {
+        (self.read)(draft, value).map_err(|why| {
+            let colon = if why.is_empty() { "" } else { ": " };
+            format!("{} in [{}] must be {}{colon}{why}", self.key, self.section, (self.expected)(draft))
+        })
+    }
+
+    /// Like [`Self::set`], for the text of a variable or an argument: a TOML value, or a string without quotes.
+    pub fn set_text(&self, draft: &mut Draft, text: &str) -> Result<(), String> {
+        let unquoted = DeValue::String(text.into());
+        match DeValue::parse(text) {
+            Ok(value) => self.set(draft, value.get_ref()).or_else(|why| self.set(draft, &unquoted).map_err(|_| why)),
+            Err(_) => self.set(draft, &unquoted),
+        }
+    }
+
+    /// The environment variable that overrides it.
+    pub fn variable(&self) -> String {
+        format!("IOS_{}_{}", self.section, self.key).to_uppercase()
+    }
+}
+
+/// The keys that `ios cluster set` takes, separated by commas.
+pub fn changeable_keys() -> String {
+    SETTINGS.iter().filter(|setting| setting.change.is_some()).map(|it| it.key).collect::<Vec<_>>().join(", ")
+}
+
+/// Parses an argument of `ios cluster set`. It may have spaces and quotes, as in `ios.toml`.
+pub fn parse_change(text: &str) -> Result<Change, String> {
+    let (key, value) = text.split_once('=').ok_or("expected SETTING=VALUE, such as window=128")?;
+    let (key, mut draft) = (key.trim(), Draft::default());
+    let Some((setting, change)) = SETTINGS.iter().filter(|it| it.key == key).find_map(|it| Some((it, it.change?)))
+    else {
+        return Err(format!("{key} cannot be changed while the cluster runs; these can: {}", changeable_keys()));
+    };
+    setting.set_text(&mut draft, value.trim()).map(|()| change(&draft))
+}
+
+/// The keys of `[cluster]`, with their values in `cluster` as TOML.
+pub fn cluster_values(cluster: &ConfigurationDraft) -> Vec<(&'static str, String)> {
+    let draft = Draft { cluster: cluster.clone(), ..Draft::default() };
+    in_section("cluster").filter_map(|setting| Some((setting.key, (setting.write)(&draft)?))).collect()
+}
