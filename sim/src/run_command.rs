@@ -281,14 +281,5 @@ fn shard(text: &str) -> Result<Shard, String> {
 }
 
 pub fn duration(text: &str) -> Result<Duration, String> {
-    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
-    let seconds = match unit {
-        "s" => Some(1),
-        "m" => Some(60),
-        "h" => Some(3600),
-        _ => None,
-    };
-    let number: Option<u64> = number.parse().ok();
-    let total = number.zip(seconds).and_then(|(number, unit)| number.checked_mul(unit));
-    total.map(Duration::from_secs).ok_or_else(|| "expected a time such as 90s, 10m or 2h".to_string())
+    iosdb_core::units::duration(text).map(|span| Duration::from_nanos(span.0)).map_err(|error| error.to_string())
 }

@@ -42,10 +42,10 @@ pub struct StudyArgs {
     #[arg(long, value_name = "KBIT", default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..))]
     rate: u32,
     /// One-way latency between a machine and the switch
-    #[arg(long, value_name = "TIME", default_value = "5ms", value_parser = span)]
+    #[arg(long, value_name = "TIME", default_value = "5ms", value_parser = iosdb_core::units::duration)]
     hop: Span,
     /// Typical duration of a disk operation
-    #[arg(long, value_name = "TIME", default_value = "500us", value_parser = span)]
+    #[arg(long, value_name = "TIME", default_value = "500us", value_parser = iosdb_core::units::duration)]
     sync: Span,
     /// Number of clients, each with one request at a time
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u8).range(1..=200))]
@@ -57,7 +57,7 @@ pub struct StudyArgs {
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1 << 20))]
     batch: u32,
     /// Simulated time for which each run is measured
-    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = span)]
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = iosdb_core::units::duration)]
     measure: Span,
     /// Seed of all random choices
     #[arg(long, value_name = "N", default_value = "1", value_parser = parse::seed)]
@@ -125,8 +125,4 @@ fn mode(text: &str) -> Result<Mode, String> {
         let names: Vec<&str> = MODES.iter().map(|mode| mode.name).collect();
         format!("modes are {}", names.join(", "))
     })
-}
-
-fn span(text: &str) -> Result<Span, String> {
-    iosdb_core::units::duration(text).map_err(|error| error.to_string())
 }

@@ -12,7 +12,7 @@
 //! compares what follows ([`super::search::Search::check`]).
 
 use super::known::FETCHES_MAX;
-use iosdb_core::time::Time;
+use iosdb_core::time::{Span, Time};
 
 /// Fields that do not decide what a node does, with the reason.
 pub const DROPPED: &[(&str, &str)] = &[
@@ -108,7 +108,7 @@ impl Reader<'_> {
             }
             _ if is_field && is_dropped(word, self.calm) => Some(String::new()),
             _ if is_field => None,
-            _ => time(word).map(|time| format!("{:?}", time.cmp(&self.now.0))),
+            _ => word.parse().ok().map(|Span(time)| format!("{:?}", time.cmp(&self.now.0))),
         }
     }
 
@@ -165,18 +165,4 @@ fn value(text: &str) -> usize {
         }
     }
     text.len()
-}
-
-/// The nanoseconds of a time as [`Time`] prints it.
-fn time(word: &str) -> Option<u64> {
-    let digits = word.bytes().position(|byte| !byte.is_ascii_digit()).filter(|digits| *digits > 0)?;
-    let (number, unit) = word.split_at(digits);
-    let unit = match unit {
-        "ns" => 1,
-        "us" => 1_000,
-        "ms" => 1_000_000,
-        "s" => 1_000_000_000,
-        _ => return None,
-    };
-    number.parse::<u64>().ok().map(|number| number.saturating_mul(unit))
 }
