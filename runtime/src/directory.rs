@@ -4,13 +4,13 @@
 //! LOCK                      locked (flock) by the process that uses the directory; holds its pid
 //! identity                  the identity slots
 //! identity.new              the same while a directory is being formatted
-//! genesis                   the configuration that the cluster was founded with; the identity has its hash
+//! genesis                   the configuration that the cluster was bootstrapped with; the identity has its hash
 //! FORGETFUL                 its node kept no journal, so the directory must not be used again
 //! JOINING                   the disk has joined a running cluster, and has not voted yet
 //! log/00000001.seg          segments of the journal
 //! snap/000000000001.snap    snapshots
 //! ```
-//! A directory is *blank* (it holds nothing of anyone), *formatted* (it has an `identity`), or *foreign*. Only a blank
+//! A directory is *blank* (it holds no data), *formatted* (it has an `identity`), or *foreign*. Only a blank
 //! directory can be formatted ([`formatting`]), and only a formatted one can be opened. All other cases are refused
 //! with advice on what to do. The journal defines the content of the files.
 //!
@@ -56,10 +56,10 @@ const SNAPSHOTS: &str = "snap";
 const FORGETFUL: &str = "FORGETFUL";
 const JOINING: &str = "JOINING";
 /// How long to wait for a lock that another process holds. It may be about to exit, as in `kill PID && ios serve ...`.
-const LOCK_PATIENCE: Duration = Duration::from_secs(3);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Pause before an operation is repeated that the system refused for lack of resources.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A data directory that this process has locked. Dropping it releases the lock.
 #[derive(Debug)]
@@ -154,7 +154,7 @@ impl fmt::Display for DirectoryError {
 
 impl std::error::Error for DirectoryError {}
 
-/// What helps against an error at `path`, if the error tells.
+/// Advice for an error at `path`, if there is any.
 fn next_step(path: &Path, error: &io::Error) -> Option<String> {
     use io::ErrorKind::{NotADirectory, NotFound, PermissionDenied, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
     match error.kind() {
@@ -178,12 +178,13 @@ impl Directory {
         Ok(directory)
     }
 
-    /// Refuses root a directory of another user. A member checks this before it writes anything.
+    /// Fails if this process runs as root and the directory belongs to another user.
+    /// A member checks this before it writes anything.
     pub fn check_owner(path: &Path) -> Result<(), DirectoryError> {
         let Some(owner) = Owner::other_than_root(path) else { return Ok(()) };
-        Err(match survey(path)? {
+        Err(match contents(path)? {
             // The path is wrong, and nobody should be advised to change the owner of these files.
-            Survey::Foreign(found) => DirectoryError::Foreign { path: path.to_owned(), found },
+            Contents::Foreign(found) => DirectoryError::Foreign { path: path.to_owned(), found },
             _ => DirectoryError::OtherOwner { path: path.to_owned(), owner },
         })
     }
@@ -217,7 +218,7 @@ impl Directory {
             Err(error) => return Err(unusable(&path.join(LOCK), "open")(error)),
         };
         if let Some(lock) = &lock {
-            lock_file(path, lock, FlockOperation::NonBlockingLockShared, LOCK_PATIENCE)?;
+            lock_file(path, lock, FlockOperation::NonBlockingLockShared, LOCK_TIMEOUT)?;
         }
         let directory = Self::at(path, lock)?;
         directory.check_access(Access::READ_OK)?;
@@ -237,7 +238,7 @@ impl Directory {
             .map_err(unusable(&path, "make"))
     }
 
-    /// The first configuration of this directory's cluster. Once that is founded, the directory decides, so that
+    /// The first configuration of this directory's cluster. After the bootstrap the directory decides, so that
     /// `configured` may list the present members and settings. Only the application must be the same.
     pub fn genesis(&mut self, configured: &Configuration) -> Configuration {
         let identity = identity_in(self).ok().filter(|identity| identity.founded.is_some());
@@ -272,20 +273,20 @@ impl Directory {
     pub fn make(path: &Path, node: NodeId, genesis: u64) -> Result<Self, DirectoryError> {
         // No other member knows the disk id of a directory that was never used, so it may be replaced. The process that
         // formatted it may have died before it could report success.
-        let is_free = |survey: &Survey| match survey {
-            Survey::Missing | Survey::Blank => true,
-            Survey::Unused(identity) => (identity.node, identity.genesis) == (node, genesis),
-            Survey::Used | Survey::Foreign(_) => false,
+        let is_free = |contents: &Contents| match contents {
+            Contents::Missing | Contents::Blank => true,
+            Contents::Unused(identity) => (identity.node, identity.genesis) == (node, genesis),
+            Contents::Used | Contents::Foreign(_) => false,
         };
-        match survey(path)? {
-            Survey::Foreign(found) => return Err(DirectoryError::Foreign { path: path.to_owned(), found }),
-            survey if !is_free(&survey) => return Err(DirectoryError::Formatted(path.to_owned())),
+        match contents(path)? {
+            Contents::Foreign(found) => return Err(DirectoryError::Foreign { path: path.to_owned(), found }),
+            contents if !is_free(&contents) => return Err(DirectoryError::Formatted(path.to_owned())),
             _ => {}
         }
         perform(formatting::directories(path))?;
         let locked = Self::lock(path)?;
         // Another process may have formatted it between the check and the lock.
-        if is_free(&survey(path)?) { Ok(locked) } else { Err(DirectoryError::Formatted(path.to_owned())) }
+        if is_free(&contents(path)?) { Ok(locked) } else { Err(DirectoryError::Formatted(path.to_owned())) }
     }
 
     /// Marks a directory returned by [`Directory::make`] as incomplete, until it is formatted. So the snapshot that is
@@ -317,9 +318,9 @@ impl Directory {
         perform(formatting::identity(&self.path, content))
     }
 
-    /// Whether the path does not exist, or holds nothing of anyone.
+    /// Whether the path does not exist, or holds no data.
     pub fn is_blank(path: &Path) -> Result<bool, DirectoryError> {
-        Ok(matches!(survey(path)?, Survey::Missing | Survey::Blank))
+        Ok(matches!(contents(path)?, Contents::Missing | Contents::Blank))
     }
 
     /// Locks the directory, whatever it holds, in order to remove it. Fails at once if another process uses it.
@@ -333,10 +334,10 @@ impl Directory {
     }
 
     fn lock(path: &Path) -> Result<Self, DirectoryError> {
-        Self::lock_within(path, LOCK_PATIENCE)
+        Self::lock_within(path, LOCK_TIMEOUT)
     }
 
-    fn lock_within(path: &Path, patience: Duration) -> Result<Self, DirectoryError> {
+    fn lock_within(path: &Path, timeout: Duration) -> Result<Self, DirectoryError> {
         let file = path.join(LOCK);
         let open = |writes| File::options().read(true).write(writes).create(writes).mode(0o600).open(&file);
         let lock = retry_on_shortage(|| match open(true) {
@@ -345,7 +346,7 @@ impl Directory {
             result => result,
         });
         let lock = lock.map_err(unusable(&file, "open"))?;
-        lock_file(path, &lock, FlockOperation::NonBlockingLockExclusive, patience)?;
+        lock_file(path, &lock, FlockOperation::NonBlockingLockExclusive, timeout)?;
         // The pid is only information for other processes. If it cannot be written, the file stays empty, so it never
         // holds an old pid.
         if lock.set_len(0).and_then(|()| writeln!(&lock, "{}", std::process::id())).is_err() {
@@ -380,14 +381,14 @@ impl Directory {
 }
 
 fn check_formatted(path: &Path) -> Result<(), DirectoryError> {
-    match survey(path)? {
-        Survey::Missing => Err(DirectoryError::Missing(path.to_owned())),
-        Survey::Blank => Err(DirectoryError::Blank(path.to_owned())),
-        Survey::Foreign(found) => Err(DirectoryError::Foreign { path: path.to_owned(), found }),
-        Survey::Unused(_) | Survey::Used if path.join(FORGETFUL).exists() => {
+    match contents(path)? {
+        Contents::Missing => Err(DirectoryError::Missing(path.to_owned())),
+        Contents::Blank => Err(DirectoryError::Blank(path.to_owned())),
+        Contents::Foreign(found) => Err(DirectoryError::Foreign { path: path.to_owned(), found }),
+        Contents::Unused(_) | Contents::Used if path.join(FORGETFUL).exists() => {
             Err(DirectoryError::Forgotten(path.to_owned()))
         }
-        Survey::Unused(_) | Survey::Used => Ok(()),
+        Contents::Unused(_) | Contents::Used => Ok(()),
     }
 }
 
@@ -408,7 +409,7 @@ fn retry_on_shortage<T>(mut act: impl FnMut() -> io::Result<T>) -> io::Result<T>
                 if attempt.is_multiple_of(100) {
                     tracing::warn!(%error, "the system lacks resources to open the data directory; trying again");
                 }
-                thread::sleep(PAUSE);
+                thread::sleep(RETRY_INTERVAL);
             }
             result => return result,
         }
@@ -422,16 +423,16 @@ pub(crate) fn is_shortage(error: &io::Error) -> bool {
     Errno::from_io_error(error).is_some_and(|error| shortages.contains(&error))
 }
 
-/// Locks a file. If another process holds the lock, tries for at most `patience`.
+/// Locks a file. If another process holds the lock, tries for at most `timeout`.
 #[expect(clippy::disallowed_methods, reason = "before the start nobody else waits, and no deadline is kept")]
-fn lock_file(path: &Path, mut lock: &File, how: FlockOperation, patience: Duration) -> Result<(), DirectoryError> {
-    const PAUSE: Duration = Duration::from_millis(20);
-    let mut left = patience;
+fn lock_file(path: &Path, mut lock: &File, how: FlockOperation, timeout: Duration) -> Result<(), DirectoryError> {
+    const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+    let mut left = timeout;
     loop {
         match flock(lock, how) {
             Err(Errno::WOULDBLOCK) if !left.is_zero() => {
-                thread::sleep(PAUSE);
-                left = left.saturating_sub(PAUSE);
+                thread::sleep(RETRY_INTERVAL);
+                left = left.saturating_sub(RETRY_INTERVAL);
             }
             Err(Errno::WOULDBLOCK) => break,
             result => return result.map_err(|error| unusable(&path.join(LOCK), "lock")(error.into())),
@@ -447,7 +448,7 @@ fn unusable(path: &Path, doing: &'static str) -> impl FnOnce(io::Error) -> Direc
     move |error| DirectoryError::Unusable { path, doing, error }
 }
 
-enum Survey {
+enum Contents {
     Missing,
     /// An empty directory, or the remains of an interrupted attempt to format one.
     Blank,
@@ -460,10 +461,10 @@ enum Survey {
     Foreign(String),
 }
 
-fn survey(path: &Path) -> Result<Survey, DirectoryError> {
+fn contents(path: &Path) -> Result<Contents, DirectoryError> {
     let names = match names_in(path) {
         Ok(names) => names,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Survey::Missing),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Contents::Missing),
         Err(error) => return Err(unusable(path, "read data directory")(error)),
     };
     let mut used = None;
@@ -476,14 +477,14 @@ fn survey(path: &Path) -> Result<Survey, DirectoryError> {
     }
     if names.iter().any(|name| name == IDENTITY) {
         if used.is_some() || names.iter().any(|name| name == FORGETFUL) {
-            return Ok(Survey::Used);
+            return Ok(Contents::Used);
         }
         // An unreadable directory must not be formatted.
-        let Ok(content) = retry_on_shortage(|| fs::read(path.join(IDENTITY))) else { return Ok(Survey::Used) };
+        let Ok(content) = retry_on_shortage(|| fs::read(path.join(IDENTITY))) else { return Ok(Contents::Used) };
         return Ok(match identity_of(&content) {
-            Some(identity) => Survey::Unused(identity),
-            None if is_unfinished(&content) => Survey::Blank,
-            None => Survey::Used,
+            Some(identity) => Contents::Unused(identity),
+            None if is_unfinished(&content) => Contents::Blank,
+            None => Contents::Used,
         });
     }
     // An interrupted attempt to restore a backup leaves a snapshot, and nothing in the log.
@@ -491,9 +492,9 @@ fn survey(path: &Path) -> Result<Survey, DirectoryError> {
     used.take_if(|file| was_interrupted && file.starts_with(SNAPSHOTS));
     // The root of a file system contains `lost+found`.
     let ours = [LOCK, GENESIS, LOG, SNAPSHOTS, JOINING, formatting::UNFINISHED, "lost+found"];
-    let stranger = names.into_iter().find(|name| !ours.contains(&name.as_str()));
+    let foreign = names.into_iter().find(|name| !ours.contains(&name.as_str()));
     // Segments without an identity mean a damaged node, not a blank directory.
-    Ok(stranger.or(used).map_or(Survey::Blank, Survey::Foreign))
+    Ok(foreign.or(used).map_or(Contents::Blank, Contents::Foreign))
 }
 
 /// The sorted names in a directory.
@@ -507,7 +508,7 @@ fn names_in(path: &Path) -> io::Result<Vec<String>> {
 impl ReadDisk for Directory {
     fn files(&mut self) -> Result<Vec<(FileId, u64)>, DiskError> {
         let mut files = Vec::new();
-        if let Ok(stat) = retry_on_shortage(|| self.folder.look_up(FileId::Identity)) {
+        if let Ok(stat) = retry_on_shortage(|| self.folder.stat(FileId::Identity)) {
             files.push((FileId::Identity, stat.st_size as u64));
         }
         for directory in [LOG, SNAPSHOTS] {
@@ -516,7 +517,7 @@ impl ReadDisk for Directory {
                 names => names.map_err(|error| disk_error(&error))?,
             };
             for file in names.iter().filter_map(|name| file_named(directory, name)) {
-                let stat = retry_on_shortage(|| self.folder.look_up(file)).map_err(|error| disk_error(&error))?;
+                let stat = retry_on_shortage(|| self.folder.stat(file)).map_err(|error| disk_error(&error))?;
                 files.push((file, stat.st_size as u64));
             }
         }

@@ -36,13 +36,13 @@ use std::{
 const ELECTIONS_MAX: usize = 64;
 
 /// How often disk space and memory are read.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Disk space and memory as read by a background thread, at most a few seconds ago.
 pub(crate) struct Machine {
     latest: Arc<Mutex<Usage>>,
     /// Dropping it ends the thread.
-    _watched: Sender<()>,
+    _stop: Sender<()>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -55,19 +55,19 @@ impl Machine {
     /// Starts the thread. `data` is the data directory.
     pub(crate) fn watch(data: &Path) -> io::Result<Self> {
         let latest = Arc::new(Mutex::new(Usage::default()));
-        let (_watched, ended) = channel();
+        let (_stop, ended) = channel();
         let (shown, data) = (latest.clone(), data.to_owned());
         let watch = move || {
             loop {
                 let now = Usage { disk: disk(&data), memory: memory() };
                 *shown.lock().unwrap_or_else(PoisonError::into_inner) = now;
-                if ended.recv_timeout(LOOK_EVERY) != Err(RecvTimeoutError::Timeout) {
+                if ended.recv_timeout(POLL_INTERVAL) != Err(RecvTimeoutError::Timeout) {
                     return;
                 }
             }
         };
         thread::Builder::new().name("host-info".to_owned()).spawn(watch)?;
-        Ok(Self { latest, _watched })
+        Ok(Self { latest, _stop })
     }
 
     fn latest(&self) -> Usage {
@@ -136,12 +136,12 @@ impl HostInfo {
     /// The facts as they are now.
     pub(crate) fn report(&self, now: Time, sync_times: &SyncTimes, storage: Storage) -> Host {
         let Usage { disk, memory } = self.machine.latest();
-        let lately = self.elections.times.iter().filter(|at| now.since(**at) < Host::UNREST_WITHIN);
+        let recent = self.elections.times.iter().filter(|at| now.since(**at) < Host::UNREST_WITHIN);
         Host {
             version: crate::VERSION.to_owned(),
             uptime: now.since(self.started),
             unix_ns: unix_ns(),
-            views_lately: lately.count() as u64,
+            views_lately: recent.count() as u64,
             peer_addresses: self.peers.clone(),
             durable: self.durable,
             sync_p99: sync_times.p99(),

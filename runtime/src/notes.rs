@@ -10,7 +10,7 @@ use iosdb_net::log_limiter::LogLimiter;
 use std::{collections::BTreeMap, sync::atomic::Ordering};
 
 /// Lines of one kind that are logged without rate limit: an election or a start brings a few at once.
-const FREE: u32 = 10;
+const LOG_BURST: u32 = 10;
 
 /// Declares the counted kinds of trace events and their names.
 macro_rules! kinds {
@@ -32,17 +32,17 @@ macro_rules! kinds {
 
 kinds! {
     Opened "opened",
-    Founded "founded",
+    Founded "bootstrapped",
     Verified "verified",
     RefusedLink "refused_link",
     Ignored "ignored",
-    PreVoteStarted "canvassed",
+    PreVoteStarted "pre_vote_started",
     Candidate "candidate",
     Leading "leading",
     WindowOpened "window_opened",
     SteppedDown "stepped_down",
     Promised "promised",
-    Proposed "assigned",
+    Proposed "proposed",
     Accepted "accepted",
     Chosen "chosen",
     Committed "committed",
@@ -51,16 +51,16 @@ kinds! {
     Repeated "repeated",
     Expired "expired",
     ReadNoted "read_noted",
-    QuorumReadConfirmed "barrier_passed",
+    QuorumReadConfirmed "quorum_read_confirmed",
     LeaseRead "lease_read",
     LeaseLapsed "lease_lapsed",
     Repaired "repaired",
-    Whole "whole",
+    Whole "repair_complete",
     DiskFull "disk_full",
     Fetching "fetching",
     Retransmitted "retransmitted",
     ForwardTaken "forward_taken",
-    ForwardPlaced "forward_placed",
+    ForwardPlaced "forward_proposed",
     Widened "widened",
     Reassigned "reassigned",
     Shed "shed",
@@ -74,7 +74,7 @@ kinds! {
     StateDiffers "state_differs",
     Suggested "suggested",
     Entered "epoch_entered",
-    ReadIndexAnswered "read_referred",
+    ReadIndexAnswered "read_index_answered",
     Slow "slow",
     Admin "admin",
 }
@@ -132,10 +132,10 @@ impl NoteLog {
             Note::Verified { peer, .. } | Note::RefusedLink { peer, .. } => Some(*peer),
             _ => None,
         };
-        let limit = self.limits.entry((kind, about)).or_insert_with(|| LogLimiter::after(FREE));
+        let limit = self.limits.entry((kind, about)).or_insert_with(|| LogLimiter::after(LOG_BURST));
         if let Some(suppressed) = limit.record(now) {
             if suppressed > 0 {
-                tracing::info!(note = NAMES[kind], suppressed, "lines like the next one were left out");
+                tracing::info!(note = NAMES[kind], suppressed, "lines like the next one were suppressed");
             }
             log(note, votes);
         }
@@ -191,7 +191,7 @@ fn log(note: &Note, votes: bool) {
             }
         }
         Note::Founded { cluster } if !votes => tracing::info!(%cluster, "joined the cluster, without a vote so far"),
-        Note::Founded { cluster } => tracing::info!(%cluster, "the cluster is founded"),
+        Note::Founded { cluster } => tracing::info!(%cluster, "the cluster is bootstrapped"),
         Note::Verified { peer, incarnation } => tracing::info!(%peer, %incarnation, "connected to peer"),
         Note::RefusedLink { peer, why } => {
             tracing::warn!(%peer, %why, "a link between this member and a peer is refused")
@@ -234,8 +234,8 @@ mod tests {
             log.record(Time(1) + Span::millis(ms), &Note::Ignored(Ignored::Stranger), true);
         }
         log.record(Time(1) + Span::secs(5), &refused(2), true);
-        let left_out: Vec<u64> = log.limits.values().map(LogLimiter::suppressed).collect();
-        assert_eq!(left_out, [1989, 0]);
+        let suppressed: Vec<u64> = log.limits.values().map(LogLimiter::suppressed).collect();
+        assert_eq!(suppressed, [1989, 0]);
     }
 
     #[test]
@@ -244,6 +244,6 @@ mod tests {
         for note in [Note::Whole, Note::Ignored(Ignored::Stranger), Note::Ignored(Ignored::OldView)] {
             log.record(Time(1), &note, true);
         }
-        assert_eq!(log.summary(), "ignored=2 whole=1");
+        assert_eq!(log.summary(), "ignored=2 repair_complete=1");
     }
 }

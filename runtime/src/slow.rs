@@ -2,7 +2,7 @@
 //!
 //! | phase | what the time went into |
 //! | --- | --- |
-//! | `queue` | waiting for a log position: too many requests at once, or the window is full |
+//! | `queue` | waiting for a log index: too many requests at once, or the window is full |
 //! | `sync` | the leader's own disk |
 //! | `consensus` | from then on, until a quorum had stored it: other members' disks, or the network |
 //! | `apply` | executing requests, and all other computation of the node |

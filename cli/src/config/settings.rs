@@ -122,7 +122,7 @@ settings! {
     clients_max: number().within(1..=1_000_000, "a whole number from 1 to 1000000") => file.limits.connections;
     /// The memory budget of all client connections together, for incomplete requests and unsent responses.
     clients_memory: size().within(4 << 20.., "a size of at least \"4MiB\"") => file.limits.memory;
-    /// The idle timeout: a connection without requests and responses for this long is closed. Zero means never.
+    /// The idle timeout of the native protocol: a connection without traffic for this long is closed. Zero means never.
     clients_idle: duration() => file.limits.idle;
     /// The storage quota. While keys and values take more bytes than this, the member refuses requests that add to
     /// them. Deletions, leases and reads go on. The default is a quarter of the memory that the process may use.

@@ -7,7 +7,7 @@ mod monitor;
 
 pub(crate) use monitor::Monitor;
 
-use crate::disk::{SLOW_SYNC, STALLED_AFTER};
+use crate::disk::{SLOW_SYNC, STALL_TIMEOUT};
 use iosdb_core::{
     ids::NodeId,
     message::{Certificate, Filled, Host, Report, Role, Status, Storage},
@@ -22,7 +22,7 @@ const ELECTIONS_MAX: u64 = 5;
 /// Bytes. A disk is nearly full if less than this and less than a tenth of it is free.
 const DISK_FREE_MIN: u64 = 10 << 30;
 /// Seconds before the end of a certificate at which the warning begins, or a fifth of its lifetime if that is less.
-const RENEW_WITHIN: u64 = 14 * 24 * 3600;
+const EXPIRY_WARNING_SECONDS: u64 = 14 * 24 * 3600;
 
 /// A state of one member that an operator has to know of.
 #[derive(Debug)]
@@ -131,7 +131,7 @@ fn disk_permission_denied(report: &Report) -> Option<String> {
 }
 
 fn disk_stalled(report: &Report) -> Option<String> {
-    let sentence = || format!("its disk has not completed a write for {STALLED_AFTER}, so it counts in no quorum");
+    let sentence = || format!("its disk has not completed a write for {STALL_TIMEOUT}, so it counts in no quorum");
     (report.host.storage == Storage::Silent).then(sentence)
 }
 
@@ -201,8 +201,8 @@ fn peer_unreachable(Report { status, .. }: &Report) -> Option<String> {
 }
 
 fn commits_stalled(report: &Report) -> Option<String> {
-    let sentence = || format!("writes are waiting, and it has executed none for {STALLED_AFTER}");
-    (report.host.commit_wait >= STALLED_AFTER).then(sentence)
+    let sentence = || format!("writes are waiting, and it has executed none for {STALL_TIMEOUT}");
+    (report.host.commit_wait >= STALL_TIMEOUT).then(sentence)
 }
 
 fn many_elections(report: &Report) -> Option<String> {
@@ -318,7 +318,7 @@ fn certificate_invalid(report: &Report) -> Option<String> {
 
 fn certificate_expiring(report: &Report) -> Option<String> {
     let (&Certificate { not_before, not_after, .. }, now) = certificate(report)?;
-    let warning = RENEW_WITHIN.min(not_after.saturating_sub(not_before) / 5);
+    let warning = EXPIRY_WARNING_SECONDS.min(not_after.saturating_sub(not_before) / 5);
     let left = not_after.checked_sub(now).filter(|left| *left < warning)?;
     Some(format!("its TLS certificate expires within {} h", left.div_ceil(3600).max(1)))
 }

@@ -9,11 +9,11 @@ use iosdb_core::{
 use iosdb_net::log_limiter::LogLimiter;
 use std::collections::VecDeque;
 
-const CHECK_EVERY: Span = Span::secs(1);
+const CHECK_INTERVAL: Span = Span::secs(1);
 /// Checks for which a refusal counts as recent: a minute, so that each scrape of Prometheus sees it.
 const RECENT_CHECKS: usize = 60;
 /// Onsets of one condition that are logged without a rate limit.
-const FREE_LINES: u32 = 10;
+const LOG_BURST: u32 = 10;
 
 pub(crate) struct Monitor {
     next_check: Time,
@@ -34,7 +34,7 @@ struct State {
 
 impl Monitor {
     pub(crate) fn new() -> Self {
-        let state = |_| State { checks: 0, is_logged: false, limiter: LogLimiter::after(FREE_LINES) };
+        let state = |_| State { checks: 0, is_logged: false, limiter: LogLimiter::after(LOG_BURST) };
         let refusals = [Refusals::default()].into();
         Self { next_check: Time::ZERO, states: ALL.iter().map(state).collect(), refusals, waiting: None }
     }
@@ -69,7 +69,7 @@ impl Monitor {
 
     /// `total` counts the refusals since the start.
     pub(crate) fn check(&mut self, now: Time, report: &Report, total: Refusals) {
-        self.next_check = now + CHECK_EVERY;
+        self.next_check = now + CHECK_INTERVAL;
         if self.refusals.len() > RECENT_CHECKS {
             self.refusals.pop_front();
         }

@@ -45,7 +45,7 @@ impl Folder {
     }
 
     /// The metadata of the file that has this name now.
-    pub(crate) fn look_up(&self, id: FileId) -> io::Result<Stat> {
+    pub(crate) fn stat(&self, id: FileId) -> io::Result<Stat> {
         let name = id.to_string();
         Ok(retry_on_intr(|| statat(&*self.0, &name, AtFlags::empty()))?)
     }

@@ -66,7 +66,7 @@ fn opening_waits_for_the_lock_of_an_exiting_process() {
     let parent = tempfile::tempdir().unwrap();
     let held = make(parent.path()).unwrap();
     let ends = thread::spawn(move || {
-        thread::sleep(LOCK_PATIENCE / 15);
+        thread::sleep(LOCK_TIMEOUT / 15);
         drop(held);
     });
     make(parent.path()).unwrap();

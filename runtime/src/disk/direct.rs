@@ -51,7 +51,7 @@ impl Direct {
     }
 
     /// Drops the kept blocks, because the file is written in another way.
-    pub(super) fn forget(&mut self) {
+    pub(super) fn evict(&mut self) {
         self.edges.clear();
     }
 

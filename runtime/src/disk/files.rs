@@ -1,10 +1,10 @@
 //! Performs disk operations on the files of a data directory, as specified by [`DiskAction`].
 
 use super::{
-    condition::Condition,
     direct::Direct,
+    health::DiskHealth,
     persistence::Persistence,
-    watch::{inode_of, is_absence, is_named},
+    watch::{inode_of, is_linked, is_not_found},
 };
 use crate::directory::{Folder, disk_error, is_shortage};
 use bytes::Bytes;
@@ -26,12 +26,12 @@ use std::{
 };
 
 /// A new file is synced after each piece of zeros, so that the sync of another file never waits for more. Pieces double
-/// from the first size to the second, as long as one takes less than [`PIECE_WITHIN`].
+/// from the first size to the second, as long as one takes less than [`PIECE_TIME_MAX`].
 const ZEROS: RangeInclusive<usize> = 64 << 10..=1 << 20;
-const PIECE_WITHIN: Span = Span::millis(25);
+const PIECE_TIME_MAX: Span = Span::millis(25);
 /// Zeros make later syncs faster, because these need not change the file's extents. A disk that takes longer than this
 /// for them would gain little, and make the log wait for its next segment. So the rest is only allocated.
-const ZEROS_WITHIN: Span = Span::secs(1);
+const ZEROING_TIMEOUT: Span = Span::secs(1);
 
 /// Zeros are written in pieces of this size. The page cache keeps the data of one call in one folio, and checks all
 /// blocks of a folio on every later write into it. With larger pieces, that took a fortieth of the time of a single
@@ -47,7 +47,7 @@ const OPEN_MAX: usize = 4;
 pub struct Files {
     folder: Folder,
     persistence: Persistence,
-    condition: Arc<Condition>,
+    health: Arc<DiskHealth>,
 }
 
 /// A file open for writing.
@@ -69,23 +69,23 @@ impl Files {
 
     /// The files of a data directory in which `names` exist.
     pub(super) fn in_folder(folder: Folder, persistence: Persistence, names: BTreeSet<FileId>) -> Self {
-        Self { folder, persistence, condition: Arc::new(Condition::new(names)) }
+        Self { folder, persistence, health: Arc::new(DiskHealth::new(names)) }
     }
 
-    pub(super) fn condition(&self) -> &Arc<Condition> {
-        &self.condition
+    pub(super) fn health(&self) -> &Arc<DiskHealth> {
+        &self.health
     }
 
     /// How written data is made durable: the configured mode, unless the system refused it.
     pub fn persistence(&self) -> Persistence {
-        if self.condition.state().direct_refused { Persistence::Dsync } else { self.persistence }
+        if self.health.state().direct_refused { Persistence::Dsync } else { self.persistence }
     }
 
     /// Performs an operation once. Errors are returned as a result, whose meaning the core decides.
     #[cfg(test)]
     pub(super) fn perform(&self, action: &DiskAction) -> DiskResult {
-        self.attempt(action).unwrap_or_else(|obstacle| {
-            DiskResult::Failed(match obstacle {
+        self.attempt(action).unwrap_or_else(|cause| {
+            DiskResult::Failed(match cause {
                 Storage::Full => DiskError::Full,
                 Storage::ReadOnly => DiskError::ReadOnly,
                 _ => DiskError::Io,
@@ -98,12 +98,12 @@ impl Files {
         match self.attempt(action) {
             Ok(DiskResult::Failed(error)) => Err(io::Error::other(error.to_string())),
             Ok(_) => Ok(()),
-            Err(obstacle) => Err(io::Error::other(obstacle.to_string())),
+            Err(cause) => Err(io::Error::other(cause.to_string())),
         }
     }
 
-    /// Performs an operation. `Err` means that the system refused it for a reason that may pass: repeat the same
-    /// operation until it succeeds. To the core this looks like a slow disk.
+    /// Performs an operation. `Err` means a transient error: repeat the same operation until it succeeds. To the core
+    /// this looks like a slow disk.
     ///
     /// *Why a repetition is safe.* An operation is repeated as a whole: all its data is written and synced again. So a
     /// successful sync covers all of it, including what a failed sync dropped from the page cache. All data that the
@@ -113,14 +113,14 @@ impl Files {
         if let DiskAction::Read { file, offset, length } = action {
             return Ok(self.read(*file, *offset, *length));
         }
-        let blocked = if self.condition.is_blocked() { self.condition.state().blocked.clone() } else { None };
+        let blocked = if self.health.is_blocked() { self.health.state().blocked.clone() } else { None };
         let result = match blocked {
-            Some(obstacle) => Err(obstacle),
+            Some(cause) => Err(cause),
             None => self.execute(action).map_or_else(|error| self.classify(action, &error), |()| Ok(DiskResult::Done)),
         };
-        let refused = &mut self.condition.state().refused;
-        if let Err(obstacle) = &result {
-            refused.insert(action.file(), obstacle.clone());
+        let refused = &mut self.health.state().refused;
+        if let Err(cause) = &result {
+            refused.insert(action.file(), cause.clone());
         } else if !refused.is_empty() {
             refused.remove(&action.file());
         }
@@ -137,7 +137,7 @@ impl Files {
         }
     }
 
-    /// Decides whether an error ends the operation, or may pass.
+    /// Decides whether an error is permanent or transient.
     fn classify(&self, action: &DiskAction, error: &io::Error) -> Result<DiskResult, Storage> {
         let file = action.file();
         if is_shortage(error) {
@@ -146,7 +146,7 @@ impl Files {
         if error.kind() == io::ErrorKind::PermissionDenied {
             return Err(Storage::Denied(file.to_string()));
         }
-        if is_absence(error) {
+        if is_not_found(error) {
             return Err(Storage::Gone(format!("{file} cannot be written: {error}")));
         }
         let error_for_core = disk_error(error);
@@ -158,7 +158,7 @@ impl Files {
                 Err(Storage::Full)
             }
             (DiskError::Full, _) => {
-                self.condition.state().full_at = Some(Clock::default().now());
+                self.health.state().full_at = Some(Clock::default().now());
                 Ok(DiskResult::Failed(DiskError::Full))
             }
             (DiskError::Io | DiskError::TooLarge, _) => {
@@ -170,20 +170,20 @@ impl Files {
 
     /// Returns `Some` if a failed read should be logged. Peers repeat them often.
     fn record_failed_read(&self) -> Option<u64> {
-        self.condition.state().failed_reads.record(Clock::default().now())
+        self.health.state().failed_reads.record(Clock::default().now())
     }
 
     /// Creates a file. If that fails, for example on a full disk, removes it so that it takes no space.
     fn create(&self, id: FileId, size: u64, head: &[u8]) -> io::Result<()> {
-        self.forget(id);
+        self.evict(id);
         self.fill(id, size, head).inspect_err(|_| self.discard(id))?;
-        self.condition.state().names.insert(id);
+        self.health.state().names.insert(id);
         Ok(())
     }
 
     fn discard(&self, id: FileId) {
         match self.folder.remove(id) {
-            Err(error) if !is_absence(&error) => {
+            Err(error) if !is_not_found(&error) => {
                 tracing::debug!(file = %id, %error, "cannot remove an incomplete file");
             }
             _ => {}
@@ -211,14 +211,14 @@ impl Files {
         let (begun, mut most) = (clock(), *ZEROS.start());
         while !range.is_empty() {
             let before = clock();
-            if before.since(begun) > ZEROS_WITHIN && allocate_zeros(file, &range)? {
+            if before.since(begun) > ZEROING_TIMEOUT && allocate_zeros(file, &range)? {
                 break;
             }
             let piece = most.min((range.end - range.start) as usize);
             zeros[..piece].chunks(FOLIO).try_for_each(|folio| file.write_all(folio))?;
             range.start += piece as u64;
             self.persistence.sync_with_length(file)?;
-            if clock().since(before) < PIECE_WITHIN {
+            if clock().since(before) < PIECE_TIME_MAX {
                 most = (2 * most).min(*ZEROS.end());
             }
         }
@@ -232,10 +232,10 @@ impl Files {
     /// A write that ends within a block keeps the rest of that block, which must therefore be readable. So a file with
     /// an unreadable part is not reused, but replaced by a new one.
     fn reuse(&self, id: FileId, old: FileId, head: &[u8]) -> io::Result<()> {
-        self.forget(id);
-        self.forget(old);
+        self.evict(id);
+        self.evict(old);
         if let Err(error) = self.read_through(old) {
-            let size = self.folder.look_up(old)?.st_size as u64;
+            let size = self.folder.stat(old)?.st_size as u64;
             if is_shortage(&error) {
                 return Err(error);
             }
@@ -254,7 +254,7 @@ impl Files {
             self.folder.rename(id, old)?;
             return Err(error);
         }
-        self.condition.state().names.insert(id);
+        self.health.state().names.insert(id);
         Ok(())
     }
 
@@ -262,11 +262,11 @@ impl Files {
         let mut file = self.take(id)?;
         file.write(writes)?;
         self.persistence.sync(&file.file)?;
-        if !is_named(&self.folder, id, &file.file)? {
+        if !is_linked(&self.folder, id, &file.file)? {
             return Err(io::ErrorKind::NotFound.into());
         }
         // A file with a failed write is not kept open.
-        let files = &mut self.condition.state().open;
+        let files = &mut self.health.state().open;
         if files.len() == OPEN_MAX {
             files.remove(0);
         }
@@ -275,7 +275,7 @@ impl Files {
     }
 
     fn remove(&self, id: FileId) -> io::Result<()> {
-        self.forget(id);
+        self.evict(id);
         match self.folder.remove(id) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => self.sync_directory(id),
@@ -304,8 +304,8 @@ impl Files {
     /// Reads a whole file, to check that it is readable. On Linux `io::copy` to `/dev/null` copies nothing to user
     /// space, which saves processor time for clients.
     fn read_through(&self, id: FileId) -> io::Result<()> {
-        let mut nowhere = File::options().write(true).open("/dev/null")?;
-        io::copy(&mut self.folder.file(id, OFlags::RDONLY)?, &mut nowhere).map(drop)
+        let mut null = File::options().write(true).open("/dev/null")?;
+        io::copy(&mut self.folder.file(id, OFlags::RDONLY)?, &mut null).map(drop)
     }
 
     fn sync_directory(&self, id: FileId) -> io::Result<()> {
@@ -314,9 +314,9 @@ impl Files {
 
     /// Takes the open file out of the shared list, or opens it.
     fn take(&self, id: FileId) -> io::Result<OpenFile> {
-        let mut state = self.condition.state();
-        if let Some(place) = state.open.iter().position(|(open, _)| *open == id) {
-            return Ok(state.open.remove(place).1);
+        let mut state = self.health.state();
+        if let Some(index) = state.open.iter().position(|(open, _)| *open == id) {
+            return Ok(state.open.remove(index).1);
         }
         let direct_refused = state.direct_refused;
         drop(state);
@@ -327,7 +327,7 @@ impl Files {
         }
         let direct = Direct::open(&self.folder, id);
         if let Err(error) = &direct {
-            self.condition.state().direct_refused = true;
+            self.health.state().direct_refused = true;
             tracing::warn!(
                 file = %id, %error,
                 "the file system refuses persistence = \"direct\"; using the page cache and fdatasync instead"
@@ -337,8 +337,8 @@ impl Files {
     }
 
     /// Closes a file that is about to be created, renamed or removed.
-    fn forget(&self, id: FileId) {
-        let mut state = self.condition.state();
+    fn evict(&self, id: FileId) {
+        let mut state = self.health.state();
         state.open.retain(|(open, _)| *open != id);
         state.names.remove(&id);
     }
@@ -352,7 +352,7 @@ impl OpenFile {
         match &mut self.direct {
             Some(direct) if direct.has_room_for(writes) => runs.try_for_each(|run| direct.write_run(&self.file, run)),
             direct => {
-                direct.iter_mut().for_each(Direct::forget);
+                direct.iter_mut().for_each(Direct::evict);
                 runs.try_for_each(|run| write_run(&mut self.file, run))
             }
         }

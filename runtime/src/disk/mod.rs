@@ -5,7 +5,7 @@
 //! zeros takes hundreds of times as long as a group commit, and acknowledgements must not wait for it. While an
 //! operation on a file is outstanding, the next one on that file goes to the same worker, so they stay in order.
 //!
-//! Some refusals of the system may pass, such as a read-only file system or a lack of open files. A worker repeats such
+//! Some errors are transient, such as a read-only file system or a lack of open files. A worker repeats such
 //! an operation until it succeeds. To the node this looks like a slow disk: it acknowledges nothing meanwhile, hands
 //! leadership to a healthy member, and loses nothing. Another thread watches the data directory ([`watch`]).
 //!
@@ -16,7 +16,7 @@ mod persistence;
 mod files;
 mod direct;
 mod sync_times;
-mod condition;
+mod health;
 mod watch;
 
 pub use files::Files;
@@ -27,7 +27,7 @@ use crate::{
     directory::Directory,
     metrics::{Gauge, Histogram, Registry, seconds},
 };
-use condition::Condition;
+use health::DiskHealth;
 use iosdb_core::{
     ids::OpId,
     interface::{DiskAction, DiskResult, FileId, ReadDisk},
@@ -46,12 +46,12 @@ use std::{
     thread::JoinHandle,
     time::Duration,
 };
-use watch::{Watch, is_silent};
+use watch::{Watch, has_stalled};
 
 /// A disk without progress for this long has stalled.
-pub(crate) const STALLED_AFTER: Span = Span::secs(10);
+pub(crate) const STALL_TIMEOUT: Span = Span::secs(10);
 /// Pause before a refused operation is repeated.
-const PAUSE: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 type Job = (OpId, DiskAction);
 /// The result of an operation, and for a group commit its duration.
@@ -66,7 +66,7 @@ pub struct Disk {
     other: Worker,
     done: Receiver<Done>,
     outstanding: Vec<(OpId, FileId, WorkerName)>,
-    condition: Arc<Condition>,
+    health: Arc<DiskHealth>,
     times: SyncTimes,
     sync_duration: Histogram,
     pending: Gauge,
@@ -108,24 +108,24 @@ impl Disk {
             pending: registry.gauge("ios_disk_operations_pending", "Disk operations in progress"),
             journal: worker("disk")?,
             other: worker("disk-layout")?,
-            _watch: Watch::start(directory, files.condition().clone(), waker.clone())?,
+            _watch: Watch::start(directory, files.health().clone(), waker.clone())?,
             done,
             outstanding: Vec::new(),
-            condition: files.condition().clone(),
+            health: files.health().clone(),
             times: SyncTimes::default(),
         })
     }
 
     /// Whether all writes are blocked, and repeated until the data directory accepts them.
     pub fn is_blocked(&self) -> bool {
-        self.condition.is_blocked()
+        self.health.is_blocked()
     }
 
     /// Whether the data directory accepts writes, or why not.
     pub fn storage(&self, now: Time) -> Storage {
         let workers = [&self.journal, &self.other];
-        let hangs = workers.iter().any(|worker| worker.busy_since.is_some_and(|since| is_silent(now, since)));
-        match self.condition.storage(now) {
+        let hangs = workers.iter().any(|worker| worker.busy_since.is_some_and(|since| has_stalled(now, since)));
+        match self.health.storage(now) {
             Storage::Writable if hangs => Storage::Silent,
             storage => storage,
         }
@@ -157,7 +157,7 @@ impl Disk {
     pub fn completed(&mut self, now: Time) -> Option<(OpId, DiskResult)> {
         let (op, result, took) = self.done.try_recv().ok()?;
         if let Some(took) = took {
-            self.times.take(took);
+            self.times.record(took);
             self.sync_duration.observe(seconds(took));
         }
         let position = self.outstanding.iter().position(|(outstanding, _, _)| *outstanding == op);
@@ -224,7 +224,7 @@ fn perform_until_accepted(
         if let Ok(result) = files.attempt(action) {
             return Some(result);
         }
-        match queue.recv_timeout(PAUSE) {
+        match queue.recv_timeout(RETRY_INTERVAL) {
             Ok(job) => waiting.push_back(job),
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => return None,
@@ -303,7 +303,7 @@ mod tests {
     fn a_disk_has_stalled_when_an_operation_is_outstanding_for_ten_seconds() {
         let mut fixture = fixture();
         let long_ago = Time::ZERO;
-        let now = Clock::default().now().max(long_ago + STALLED_AFTER);
+        let now = Clock::default().now().max(long_ago + STALL_TIMEOUT);
         fixture.disk.submit(long_ago, OpId(1), DiskAction::Create { file: SEGMENT, size: 8, head: Bytes::new() });
         assert_eq!(fixture.disk.storage(now), Storage::Silent);
         fixture.wait_for(1);

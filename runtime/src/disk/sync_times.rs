@@ -6,8 +6,8 @@ use iosdb_core::time::{Span, Time};
 pub(super) const BOUNDS_US: [u64; 14] =
     [25, 50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 1_000_000];
 
-/// Group commits per era. [`SyncTimes::p99`] covers the last one to two eras.
-const ERA: u64 = 2048;
+/// Group commits per window. [`SyncTimes::p99`] covers the last one to two windows.
+const WINDOW: u64 = 2048;
 
 /// A disk slows all clients down if one of a hundred syncs takes longer.
 pub const SLOW_SYNC: Span = Span::millis(25);
@@ -18,9 +18,9 @@ const SLOW_FOR: Span = Span::secs(300);
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct SyncTimes {
     counts: [u64; BOUNDS_US.len() + 1],
-    /// The counts at the start of the last two eras, older first.
-    eras: [[u64; BOUNDS_US.len() + 1]; 2],
-    /// Longest duration in the previous era and in this one.
+    /// The counts at the start of the last two windows, older first.
+    windows: [[u64; BOUNDS_US.len() + 1]; 2],
+    /// Longest duration in the previous window and in this one.
     longest_us: [u64; 2],
     /// Whether one was slow since the last [`SyncTimes::expire`].
     was_slow: bool,
@@ -30,13 +30,13 @@ pub struct SyncTimes {
 
 impl SyncTimes {
     /// Counts a group commit. Its duration is rounded up to whole microseconds.
-    pub fn take(&mut self, took: Span) {
+    pub fn record(&mut self, took: Span) {
         let us = took.0.div_ceil(1000);
         self.counts[BOUNDS_US.partition_point(|bound| *bound < us)] += 1;
         self.longest_us[1] = self.longest_us[1].max(us);
         self.was_slow |= took > SLOW_SYNC;
-        if self.count().is_multiple_of(ERA) {
-            self.eras = [self.eras[1], self.counts];
+        if self.count().is_multiple_of(WINDOW) {
+            self.windows = [self.windows[1], self.counts];
             self.longest_us = [self.longest_us[1], 0];
         }
     }
@@ -46,21 +46,21 @@ impl SyncTimes {
         if std::mem::take(&mut self.was_slow) {
             self.slow_at = now;
         } else if now.since(self.slow_at) >= SLOW_FOR && self.p99() > SLOW_SYNC {
-            (self.eras, self.longest_us) = ([self.counts; 2], [0; 2]);
+            (self.windows, self.longest_us) = ([self.counts; 2], [0; 2]);
         }
     }
 
     /// The 99th percentile of the last few thousand group commits, or the second longest if there were only a few.
     /// Precise to a bucket, and never above the longest duration. Zero without any group commit.
     pub fn p99(&self) -> Span {
-        let recent = |place: usize| self.counts[place] - self.eras[0][place];
+        let recent = |bucket: usize| self.counts[bucket] - self.windows[0][bucket];
         let count: u64 = (0..self.counts.len()).map(recent).sum();
         let longest_us = self.longest_us[0].max(self.longest_us[1]);
-        let spared = (count / 100).max(u64::from(count > 2));
+        let outliers = (count / 100).max(u64::from(count > 2));
         let mut beyond = count;
-        let bound = BOUNDS_US.iter().enumerate().find(|(place, _)| {
-            beyond -= recent(*place);
-            beyond <= spared
+        let bound = BOUNDS_US.iter().enumerate().find(|(bucket, _)| {
+            beyond -= recent(*bucket);
+            beyond <= outliers
         });
         Span::micros(bound.map_or(longest_us, |(_, bound)| longest_us.min(*bound)))
     }
@@ -82,11 +82,11 @@ mod tests {
             times.expire(Time::ZERO + Span::secs(seconds));
             times.p99()
         };
-        [1, 50, 50].into_iter().for_each(|ms| times.take(Span::millis(ms)));
+        [1, 50, 50].into_iter().for_each(|ms| times.record(Span::millis(ms)));
         assert_eq!(p99_at(&mut times, 1000), Span::millis(50));
         assert_eq!(p99_at(&mut times, 1299), Span::millis(50));
         assert_eq!(p99_at(&mut times, 1300), Span::ZERO);
-        times.take(Span::millis(1));
+        times.record(Span::millis(1));
         assert_eq!((p99_at(&mut times, 2000), times.count()), (Span::millis(1), 4));
     }
 
@@ -94,14 +94,14 @@ mod tests {
     fn the_percentile_covers_only_recent_group_commits() {
         let mut times = SyncTimes::default();
         assert_eq!(times.p99(), Span::ZERO);
-        times.take(Span::micros(30));
+        times.record(Span::micros(30));
         assert_eq!(times.p99(), Span::micros(30));
-        (0..98).for_each(|_| times.take(Span::micros(70)));
-        times.take(Span::secs(3));
+        (0..98).for_each(|_| times.record(Span::micros(70)));
+        times.record(Span::secs(3));
         assert_eq!(times.p99(), Span::micros(100), "one of a hundred group commits may be slower");
-        times.take(Span::secs(2));
+        times.record(Span::secs(2));
         assert_eq!(times.p99(), Span::secs(3), "two may not be slower; above all buckets, the longest duration counts");
-        (0..2 * ERA).for_each(|_| times.take(Span::micros(400)));
+        (0..2 * WINDOW).for_each(|_| times.record(Span::micros(400)));
         assert_eq!(times.p99(), Span::micros(400));
     }
 }

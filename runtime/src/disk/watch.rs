@@ -1,4 +1,4 @@
-//! A thread that checks whether a data directory is still in its place and accepts writes.
+//! A thread that checks whether a data directory is still at its path and accepts writes.
 //!
 //! Open files can be written and synced even after their names were deleted. The process would not notice, and the data
 //! it acknowledged would be lost with it. So the directory counts as *gone* when
@@ -19,7 +19,7 @@
 //! The thread checks once a second. It may hang when the file system does, so no other thread waits for it, not even at
 //! shutdown.
 
-use super::{STALLED_AFTER, condition::Condition};
+use super::{STALL_TIMEOUT, health::DiskHealth};
 use crate::directory::{Directory, Folder};
 use iosdb_core::{interface::FileId, message::Storage, time::Time};
 use iosdb_net::clock::Clock;
@@ -37,41 +37,41 @@ use std::{
     time::Duration,
 };
 
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const CHECKS_PER_SYNC: u64 = 5;
 
 /// Checks the directory until dropped.
 #[derive(Debug)]
 pub(super) struct Watch {
     /// Dropping it ends the thread.
-    _ends: Sender<()>,
+    _stop: Sender<()>,
 }
 
 struct Watcher {
     /// The absolute path, which stays valid if the process changes its working directory.
     path: PathBuf,
     folder: Folder,
-    condition: Arc<Condition>,
+    health: Arc<DiskHealth>,
     clock: Clock,
     checks: u64,
 }
 
 impl Watch {
     /// Starts the thread. It wakes the event loop whenever writes became blocked or unblocked.
-    pub(super) fn start(directory: &Directory, condition: Arc<Condition>, waker: Arc<Waker>) -> io::Result<Self> {
+    pub(super) fn start(directory: &Directory, health: Arc<DiskHealth>, waker: Arc<Waker>) -> io::Result<Self> {
         let (ends, end) = channel();
         let path = std::path::absolute(directory.path())?;
         let mut watcher =
-            Watcher { path, folder: directory.folder().clone(), condition, clock: Clock::default(), checks: 0 };
+            Watcher { path, folder: directory.folder().clone(), health, clock: Clock::default(), checks: 0 };
         std::thread::Builder::new().name("disk-watch".to_owned()).spawn(move || {
             while {
                 if watcher.check() && waker.wake().is_err() {
                     tracing::debug!("the loop has ended");
                 }
-                end.recv_timeout(LOOK_EVERY) == Err(RecvTimeoutError::Timeout)
+                end.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout)
             } {}
         })?;
-        Ok(Self { _ends: ends })
+        Ok(Self { _stop: ends })
     }
 }
 
@@ -81,11 +81,11 @@ impl Watcher {
         // Errors decide nothing here: the checks below and the real writes report their causes.
         let _ = self.probe();
         let gone =
-            missing_file(&self.folder, &self.condition).or_else(|| find_replacement(&self.path, self.folder.handle()));
+            missing_file(&self.folder, &self.health).or_else(|| find_replacement(&self.path, self.folder.handle()));
         let is_read_only =
             || fstatvfs(self.folder.handle()).is_ok_and(|system| system.f_flag.contains(StatVfsMountFlags::RDONLY));
         let blocked = gone.map(Storage::Gone).or_else(|| is_read_only().then_some(Storage::ReadOnly));
-        self.condition.record_check(self.clock.now(), blocked)
+        self.health.record_check(self.clock.now(), blocked)
     }
 
     fn probe(&mut self) -> io::Result<()> {
@@ -99,20 +99,20 @@ impl Watcher {
 }
 
 /// Describes the first file that has lost its name, if any.
-fn missing_file(folder: &Folder, condition: &Condition) -> Option<String> {
-    condition.files().into_iter().find_map(|(id, inode)| {
-        let what = match folder.look_up(id) {
+fn missing_file(folder: &Folder, health: &DiskHealth) -> Option<String> {
+    health.files().into_iter().find_map(|(id, inode)| {
+        let what = match folder.stat(id) {
             Ok(stat) => {
                 inode.filter(|inode| *inode != inode_of(&stat)).map(|_| format!("{id} was replaced by another file"))
             }
-            Err(error) => is_absence(&error).then(|| format!("{id} was deleted")),
+            Err(error) => is_not_found(&error).then(|| format!("{id} was deleted")),
         };
         // The journal may have removed the file itself in the meantime.
-        what.filter(|_| condition.has(id))
+        what.filter(|_| health.has(id))
     })
 }
 
-/// Describes what is at the directory's path instead, if it has lost its place.
+/// Describes what is at the directory's path instead, if the directory is gone.
 fn find_replacement(path: &Path, handle: &File) -> Option<String> {
     // The directory may be renamed between the two checks, but hardly three times in a row.
     let is_lost = || !leads_to(path, handle) && current_path(handle).is_some_and(|path| !leads_to(&path, handle));
@@ -122,12 +122,12 @@ fn find_replacement(path: &Path, handle: &File) -> Option<String> {
     })
 }
 
-/// Whether a path leads to this directory. True if an error leaves it open.
+/// Whether a path leads to this directory. True if an error prevents the check.
 fn leads_to(path: &Path, handle: &File) -> bool {
     match (fs::metadata(path), fstat(handle)) {
         (Ok(found), Ok(own)) => (found.dev(), found.ino()) == inode_of(&own),
-        (Err(error), _) => !is_absence(&error),
-        (_, Err(error)) => !is_absence(&error.into()),
+        (Err(error), _) => !is_not_found(&error),
+        (_, Err(error)) => !is_not_found(&error.into()),
     }
 }
 
@@ -142,21 +142,21 @@ pub(super) fn inode_of(stat: &Stat) -> (u64, u64) {
 }
 
 /// Whether the error means that no file has this name.
-pub(super) fn is_absence(error: &io::Error) -> bool {
+pub(super) fn is_not_found(error: &io::Error) -> bool {
     use io::ErrorKind::{NotADirectory, NotFound, StaleNetworkFileHandle};
     matches!(error.kind(), NotFound | NotADirectory | StaleNetworkFileHandle)
 }
 
 /// Whether an open file still has its name. Checked after each write, before it is acknowledged.
-pub(super) fn is_named(folder: &Folder, id: FileId, file: &File) -> io::Result<bool> {
+pub(super) fn is_linked(folder: &Folder, id: FileId, file: &File) -> io::Result<bool> {
     let stat = fstat(file)?;
     // Some file systems do not count links. So zero links only mean that the name has to be checked.
-    Ok(stat.st_nlink > 0 || folder.look_up(id).is_ok_and(|found| inode_of(&found) == inode_of(&stat)))
+    Ok(stat.st_nlink > 0 || folder.stat(id).is_ok_and(|found| inode_of(&found) == inode_of(&stat)))
 }
 
 /// Whether a disk that has shown no progress since this time has stalled.
-pub(super) fn is_silent(now: Time, since: Time) -> bool {
-    now.since(since) >= STALLED_AFTER
+pub(super) fn has_stalled(now: Time, since: Time) -> bool {
+    now.since(since) >= STALL_TIMEOUT
 }
 
 #[cfg(test)]

@@ -283,7 +283,7 @@ fn metrics_show_the_status_of_the_node() {
         ("ios_request_duration_seconds_bucket{kind=\"read\",le=\"0.001\"}", "0"),
         ("ios_request_duration_seconds_bucket{kind=\"read\",le=\"0.0025\"}", "1"),
         ("ios_request_duration_seconds_sum{kind=\"read\"}", "0.0015"),
-        ("ios_events_total{event=\"whole\"}", "1"),
+        ("ios_events_total{event=\"repair_complete\"}", "1"),
     ] {
         assert_eq!(samples.get(name), Some(&value), "{name}");
     }

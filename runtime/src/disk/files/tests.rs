@@ -178,14 +178,14 @@ fn a_full_disk_is_reported_and_keeps_no_incomplete_file() {
 fn temporary_errors_are_repeated() {
     let (root, files) = fixture();
     let write = DiskAction::Write { file: SEGMENT, writes: vec![(0, Bytes::from_static(b"x"))] };
-    let condition = || files.condition().storage(Time::ZERO);
+    let health = || files.health().storage(Time::ZERO);
     assert!(matches!(files.attempt(&write), Err(Storage::Gone(_))), "there is no such file");
     // In place of a file with allocated blocks, a device that is always full.
     std::os::unix::fs::symlink("/dev/full", path_of(&root, SEGMENT)).unwrap();
-    assert_eq!((files.attempt(&write), condition()), (Err(Storage::Full), Storage::Full));
+    assert_eq!((files.attempt(&write), health()), (Err(Storage::Full), Storage::Full));
     files.perform(&DiskAction::Remove { file: SEGMENT });
     files.perform(&DiskAction::Create { file: SEGMENT, size: 4, head: Bytes::new() });
-    assert_eq!((files.attempt(&write), condition()), (Ok(DiskResult::Done), Storage::Writable));
+    assert_eq!((files.attempt(&write), health()), (Ok(DiskResult::Done), Storage::Writable));
 
     let classify = |errno: Errno| files.classify(&write, &errno.into());
     for errno in [Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::AGAIN, Errno::INTR] {

@@ -37,7 +37,7 @@ impl Fixture {
     }
 
     fn finds(&self) -> Option<String> {
-        let missing = missing_file(&self.folder, self.files.condition());
+        let missing = missing_file(&self.folder, self.files.health());
         missing.or_else(|| find_replacement(&self.path, self.folder.handle()))
     }
 

@@ -1,6 +1,6 @@
 //! The state of a data directory, shared by the threads that write to it and the thread that watches it.
 
-use super::{files::OpenFile, watch::is_silent};
+use super::{files::OpenFile, watch::has_stalled};
 use iosdb_core::{
     interface::FileId,
     message::Storage,
@@ -21,7 +21,7 @@ const FULL_FOR: Span = Span::secs(5);
 
 /// Whether the directory accepts writes, and which files belong to it. Shared by all disk threads of a member.
 #[derive(Debug, Default)]
-pub(super) struct Condition {
+pub(super) struct DiskHealth {
     state: Mutex<State>,
     /// Whether `State::blocked` is set. Checked before every write, without taking the lock.
     blocked: AtomicBool,
@@ -46,7 +46,7 @@ pub(super) struct State {
     pub(super) failed_reads: LogLimiter,
 }
 
-impl Condition {
+impl DiskHealth {
     /// The state of a directory with these files.
     pub(super) fn new(names: BTreeSet<FileId>) -> Self {
         Self { state: Mutex::new(State { names, ..State::default() }), blocked: AtomicBool::new(false) }
@@ -85,8 +85,8 @@ impl Condition {
     /// Whether the directory accepts writes, or why not.
     pub(super) fn storage(&self, now: Time) -> Storage {
         let state = self.state();
-        let silent = state.checked_at > Time::ZERO && is_silent(now, state.checked_at);
-        if silent { Storage::Silent } else { state.storage(now) }
+        let stalled = state.checked_at > Time::ZERO && has_stalled(now, state.checked_at);
+        if stalled { Storage::Silent } else { state.storage(now) }
     }
 }
 
