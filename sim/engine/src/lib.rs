@@ -15,7 +15,8 @@
 //! ```
 //!
 //! [`Simulation::find`] tries random scenarios, [`Simulation::shrink`] reduces one that fails, and
-//! [`Simulation::explore`] searches every behaviour of a small cluster. `docs/your-own-service.md` finds a bug that way.
+//! [`Simulation::explore`] searches every behaviour of a small cluster. `docs/your-own-service.md` finds a bug that
+//! way.
 
 mod choice;
 mod coverage;

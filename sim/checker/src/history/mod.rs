@@ -5,9 +5,9 @@
 //! events. An operation precedes another if it ended before the other began; otherwise the two are concurrent. An
 //! outcome is *done* with an answer; *not done*, which guarantees that the operation never takes effect; or *unknown*.
 //!
-//! A history can be written as JSON lines and parsed again (`Display` and `FromStr`). [`store`] decodes requests and replies of the
-//! real store, and [`foreign`] parses the formats of other checkers. This module does not depend on the simulator,
-//! because tests of real clusters record histories too.
+//! A history can be written as JSON lines and parsed again (`Display` and `FromStr`). [`store`] decodes requests and
+//! replies of the real store, and [`foreign`] parses the formats of other checkers. This module does not depend on the
+//! simulator, because tests of real clusters record histories too.
 
 mod edn;
 pub mod foreign;

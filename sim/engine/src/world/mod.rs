@@ -2,9 +2,9 @@
 //!
 //! [`World::run`] is a pure function of a [`Scenario`]: a discrete-event simulation that takes one item after the other
 //! from the event queue (a delivery, a deadline, the end of a disk operation, a fault, the next operation of a client).
-//! Each member's node is driven through [`Node::step`](iosdb_core::Node::step), and its outputs are performed one by one.
-//! A line of the plan may crash the member between any two of them; the rest is then never performed. The ghost, which
-//! checks the protocol's invariants, sees every output before it takes effect.
+//! Each member's node is driven through [`Node::step`](iosdb_core::Node::step), and its outputs are performed one by
+//! one. A line of the plan may crash the member between any two of them; the rest is then never performed. The ghost,
+//! which checks the protocol's invariants, sees every output before it takes effect.
 //!
 //! A run has two phases. In the *safety phase* the plan and random faults act. In the *liveness phase* a core of nodes
 //! is healed for good while the rest stays as it was. It must repair itself without client traffic ([`silence`]). Then

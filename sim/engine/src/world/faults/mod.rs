@@ -29,8 +29,9 @@ pub(crate) trait Fault: fmt::Debug {
     /// Begins the fault, for the first time or again. Returns whether it had an effect.
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool;
 
-    /// Ends the fault after the time of its [`Lasting`](crate::scenario::Lasting) field; faults without one never end by themselves. `last` is
-    /// false if the fault recurs. Returns whether it still can: a heal ends a recurring partition for good.
+    /// Ends the fault after the time of its [`Lasting`](crate::scenario::Lasting) field; faults without one never end
+    /// by themselves. `last` is false if the fault recurs. Returns whether it still can: a heal ends a recurring
+    /// partition for good.
     fn end(&self, _world: &mut World, _occurrence: Occurrence, _last: bool) -> bool {
         unreachable!("{self:?} does not end by itself")
     }
