@@ -1,0 +1,128 @@
+//! The caller of a request reaches the service on every member: through forwarding, and after a restart.
+
+use bytes::Bytes;
+use iosdb_core::{
+    caller::{Caller, CallerRef},
+    configuration::{Configuration, ConfigurationDraft},
+    ids::{ConnectionId, NodeId, Revision, Sequence},
+    interface::Input,
+    message::{Body, ClientRequest, ClientResponse, ReadMode, Refusal},
+    options::{Options, Participant},
+    ram_cluster::RamCluster,
+    service::{Access, Applied, Captured, KeyRange, Objection, Service},
+    time::Span,
+    wire::{Encoder, decode_frame},
+};
+
+/// Records the caller of each write. Only users may read and watch.
+#[derive(Clone, Debug, Default)]
+struct Recorder(Vec<String>);
+
+impl Service for Recorder {
+    fn apply(&mut self, at: &Applied, _: &[u8], _: &mut Vec<u8>) {
+        self.0.push(at.caller.to_string());
+    }
+    fn authorize_read(&self, caller: CallerRef<'_>, _: &[u8]) -> Result<(), Objection> {
+        caller.user().map(drop).ok_or_else(|| Objection::Invalid(format!("{caller} has no user")))
+    }
+    fn authorize_watch(&self, caller: CallerRef<'_>, watch: &[u8]) -> Result<(), Objection> {
+        self.authorize_read(caller, watch)
+    }
+    fn watched_keys(&self, _: &[u8]) -> Result<KeyRange, Objection> {
+        Ok(KeyRange { first: Vec::new(), end: None })
+    }
+    fn revision(&self) -> Revision {
+        Revision(0)
+    }
+    fn abridge(&self, _: &[u8], _: &mut Vec<u8>) {}
+    fn query(&self, _: &[u8], _: &mut Vec<u8>) {}
+    fn check(&self, _: Access, _: &[u8]) -> Result<(), Objection> {
+        Ok(())
+    }
+    fn fingerprint(&self) -> u64 {
+        0
+    }
+    fn snapshot_begin(&mut self) {}
+    fn snapshot_next(&mut self, _: &mut Vec<u8>) -> Captured {
+        Captured::End
+    }
+    fn snapshot_end(&mut self) {}
+    fn blank(&self) -> Self {
+        Self::default()
+    }
+    fn restore(&mut self, _: &[u8]) -> bool {
+        false
+    }
+}
+
+const FOLLOWER: NodeId = NodeId(1);
+
+fn cluster() -> RamCluster<Recorder> {
+    let draft = ConfigurationDraft { members: (0..3).map(NodeId).collect(), ..Default::default() };
+    let options = Options { participant: Participant::Forward, ..Options::default() };
+    let mut cluster = RamCluster::formatted(Configuration::new(draft).unwrap(), options, Recorder::default(), ());
+    cluster.start_all();
+    assert!(cluster.elect(NodeId(0)));
+    cluster
+}
+
+fn guest() -> Caller {
+    Caller::at("10.0.0.7:4100".parse().unwrap())
+}
+
+fn ada() -> Caller {
+    guest().with_user("ada").unwrap().with_program("ios")
+}
+
+#[test]
+fn every_member_applies_a_write_with_its_caller() {
+    let mut cluster = cluster();
+    let session = cluster.register(FOLLOWER);
+    let callers = [ada(), ada(), Caller::ANONYMOUS, guest(), ada()];
+    let write = |(sequence, caller): (u64, &Caller)| {
+        let (sequence, acked, payload) = (Sequence(sequence), Sequence(0), Bytes::new());
+        ClientRequest::new(0, Body::Write { session, sequence, acked, timeout: Span::FOREVER, payload })
+            .by(caller.clone())
+    };
+    // One batch has them all, and a repetition by another caller changes nothing.
+    for request in (1..).zip(&callers).map(write) {
+        cluster.feed(FOLLOWER, Input::Client { connection: ConnectionId(1), request });
+    }
+    cluster.finish_turn(FOLLOWER);
+    cluster.run_for(Span::secs(1));
+    cluster.request(FOLLOWER, write((1, &guest()))).unwrap();
+    let expected = callers.map(|caller| caller.to_string());
+    for when in ["first", "replayed from the journal"] {
+        cluster.run_for(Span::secs(3));
+        (0..3).for_each(|id| assert_eq!(cluster.node(NodeId(id)).unwrap().service().0, expected, "{when}"));
+        (0..3).for_each(|id| cluster.stop(NodeId(id)));
+        cluster.start_all();
+    }
+}
+
+#[test]
+fn the_service_sees_the_caller_of_reads_and_watches() {
+    let mut cluster = cluster();
+    let read = |mode| Body::Read { mode, payload: Bytes::new() };
+    let watch = Body::Watch { from: Revision(1), credit: 100, payload: Bytes::new() };
+    for body in [read(ReadMode::Leader), read(ReadMode::Stale), watch] {
+        let mut refusal =
+            |caller| match cluster.request(FOLLOWER, ClientRequest::new(1, body.clone()).by(caller)).unwrap() {
+                ClientResponse::Refused { refusal, .. } => Some(refusal),
+                _ => None,
+            };
+        assert_eq!(refusal(guest()), Some(Refusal::Invalid("10.0.0.7:4100 has no user".into())), "{body:?}");
+        assert_eq!(refusal(ada()), None, "{body:?}");
+    }
+}
+
+#[test]
+fn a_client_names_only_its_program() {
+    let mut connection = Caller::at("192.0.2.1:9".parse().unwrap());
+    for claimed in [ada(), Caller::ANONYMOUS] {
+        let frame = Encoder::default().encode(&ClientRequest::new(1, Body::Members).by(claimed)).unwrap().concat();
+        let mut request: ClientRequest = decode_frame(&frame.into()).unwrap();
+        request.set_caller(&mut connection);
+        assert_eq!(request.caller.to_string(), "192.0.2.1:9 (ios)");
+    }
+}
