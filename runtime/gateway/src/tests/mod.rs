@@ -1,5 +1,6 @@
 //! A client and a store around the gateway, all in memory: what clients of etcd rely on, rule by rule.
 
+mod callers;
 mod http2;
 mod json;
 mod keys;
@@ -57,6 +58,8 @@ struct World {
     watches: BTreeMap<u64, Watched>,
     snapshots_asked: u32,
     applied: u64,
+    /// Everything that the node has received.
+    requests: Vec<(ConnectionId, ClientRequest)>,
     /// All HTTP requests are readiness checks, and are answered.
     checks_readiness: bool,
     client: client::Client,
@@ -82,6 +85,7 @@ impl World {
             watches: BTreeMap::new(),
             snapshots_asked: 0,
             applied: 0,
+            requests: Vec::new(),
             checks_readiness: false,
             client: client::Client::new("http://h:2379"),
             piece: usize::MAX,
@@ -155,6 +159,7 @@ impl World {
         let count = inputs.len();
         for input in inputs {
             if let Input::Client { connection, request } = input {
+                self.requests.push((connection, request.clone()));
                 self.handle(connection, request);
             }
         }
