@@ -210,7 +210,10 @@ fn the_examples_in_the_help_run() {
     let mut shell = std::process::Command::new("sh");
     let path = std::path::Path::new(crate::fixture::IOS).parent().unwrap().display().to_string();
     // Only coreutils are certain to be there.
-    shell.args(["-c", &script.replace("| gzip", "| cat")]).current_dir(root).stdin(Stdio::null());
+    shell
+        .args(["-c", &script.replace("| gzip", "| cat").replace("zcat ", "cat ")])
+        .current_dir(root)
+        .stdin(Stdio::null());
     crate::fixture::clean(&mut shell);
     shell.env("PATH", format!("{path}:{}", std::env::var("PATH").unwrap())).env("IOS_CONFIG", cluster.config());
     let output = shell.env("IOS_TIMEOUT", format!("{}s", TIMEOUT.as_secs())).output().unwrap();
