@@ -102,10 +102,10 @@ pub enum KvCommand {
     Cas {
         /// Key to compare and set
         key: OsString,
-        /// Expected value
+        /// Value that the key must have
         #[arg(value_name = "OLD")]
         first: OsString,
-        /// New value
+        /// Value to write in that case
         #[arg(value_name = "NEW", required_unless_present = "absent")]
         second: Option<OsString>,
         /// Create the key; write nothing if it exists

@@ -2,8 +2,8 @@
 //!
 //! There are three steps: `seal` on every machine whose disk is left, `build` with all these disks, and `ios restore`
 //! for every member of the new cluster. Each command prints the next one. `build` writes a backup and no data
-//! directory, so that there is one way from a state to a cluster, for any number of members. [`iosdb_core::recover`] has
-//! the reasons why nothing acknowledged is lost, or says up to which index everything is certain.
+//! directory, so that there is one way from a state to a cluster, for any number of members. [`iosdb_core::recover`]
+//! has the reasons why nothing acknowledged is lost, or says up to which index everything is certain.
 
 pub mod advice;
 pub mod arguments;

@@ -10,7 +10,6 @@ use std::collections::BTreeSet;
 /// A rule returns a sentence for each violation.
 pub type Rule = fn(&Tree) -> Vec<String>;
 
-/// All rules.
 pub const ALL: [Rule; 17] = [
     headers,
     terse_comments,
