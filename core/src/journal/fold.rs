@@ -6,7 +6,7 @@
 //! * A commit index record commits the batch that each index up to it has *at that point*. It covers the records before
 //!   it, but only those after the last loss, because the lost record may have replaced an older batch.
 //! * A loss (a record was here, and nothing identifies it) leaves every index uncertain that has no newer record. A
-//!   later [`Record::Whole`](super::Record::Whole) ends that: by then, every index that a record of an earlier
+//!   later [`Record::Whole`] ends that: by then, every index that a record of an earlier
 //!   incarnation could concern was committed, and a commit index record covered it. It does not cover records of its
 //!   own incarnation. Nor does it cover older records that are corrupted later, although these look like the repaired
 //!   ones. That case is detected: an index up to the commit index then has no committed batch, and in that case no loss

@@ -315,7 +315,7 @@ impl ForwardOutcome {
 }
 
 impl PeerMessage {
-    /// The highest [level](crate::level) of the batches in it.
+    /// The highest [level] of the batches in it.
     pub fn level(&self) -> u32 {
         let highest =
             |batches: &mut dyn Iterator<Item = &Batch>| batches.map(Batch::level).max().unwrap_or(level::FIRST);
@@ -415,7 +415,7 @@ impl<P> PeerMessage<P> {
 /// The content of the first message on a link.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Hello {
-    /// The lowest and the highest [level](crate::level) that the sender supports.
+    /// The lowest and the highest [level] that the sender supports.
     pub levels: (u32, u32),
     pub node: NodeId,
     /// The nonce of the sender's disk.

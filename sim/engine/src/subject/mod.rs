@@ -11,9 +11,9 @@ use crate::choice::{Chooser, Stream};
 /// A request of a client to your service. It has at least one byte.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Request {
-    /// Executed through the log, by [`Service::apply`].
+    /// Executed through the log, by [`Service::apply`](iosdb_core::service::Service::apply).
     Write(Vec<u8>),
-    /// Answered from the current state, by [`Service::query`].
+    /// Answered from the current state, by [`Service::query`](iosdb_core::service::Service::query).
     Read(Vec<u8>),
 }
 
