@@ -91,7 +91,7 @@ fn responses(socket: &mut TcpStream) -> Vec<ClientResponse> {
 
 impl Side {
     fn new(connections: usize) -> Self {
-        Self::with(ClientLimits { connections, memory: 1 << 30, idle: Span::ZERO })
+        Self::with(ClientLimits { connections, idle: Span::ZERO, ..ClientLimits::default() })
     }
 
     fn with(limits: ClientLimits) -> Self {

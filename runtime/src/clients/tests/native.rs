@@ -145,7 +145,7 @@ fn surplus_connections_time_out_and_the_oldest_gives_way() {
 
 #[test]
 fn only_idle_connections_are_closed() {
-    let mut side = Side::with(ClientLimits { connections: 9, memory: 1 << 20, idle: Span::secs(10) });
+    let mut side = Side::with(ClientLimits { connections: 9, idle: Span::secs(10), ..ClientLimits::default() });
     let [mut silent, mut asking, mut answered] = [side.connect(), side.connect(), side.connect()];
     let gone = side.identify(&mut silent);
     side.identify(&mut asking);
@@ -166,7 +166,7 @@ fn only_idle_connections_are_closed() {
 
 #[test]
 fn unidentified_connections_take_no_memory_from_clients() {
-    let mut side = Side::with(ClientLimits { connections: 100, memory: 16 << 20, idle: Span::ZERO });
+    let mut side = Side::with(ClientLimits { connections: 100, memory: 16 << 20, ..ClientLimits::default() });
     let mut known = side.connect();
     let connection = side.identify(&mut known);
     // Each starts a request and never completes it.

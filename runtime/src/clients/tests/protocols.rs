@@ -89,7 +89,7 @@ fn one_budget_covers_all_protocols() {
     };
     // Each fits into the budget alone. Whichever holds more is closed.
     for (native_bytes, http_bytes) in [(1000 * KIB, 500 * KIB), (250 * KIB, 1200 * KIB)] {
-        let mut side = Side::with(ClientLimits { connections: 9, memory: 1400 * KIB, idle: Span::ZERO });
+        let mut side = Side::with(ClientLimits { connections: 9, memory: 1400 * KIB, ..ClientLimits::default() });
         let (mut native, mut http) = (side.connect(), side.connect());
         side.identify(&mut native);
         let payload = vec![0; native_bytes].into();
