@@ -9,7 +9,7 @@ use crate::{
     },
     tools::{faketime, tool},
 };
-use iosdb_client::ask_report;
+use iosdb_client::driver::ask_report;
 use iosdb_core::time::Span;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;

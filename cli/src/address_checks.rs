@@ -1,7 +1,7 @@
 //! Tries the addresses of members before a command accepts them.
 
 use crate::{config::ClusterFile, output::notice};
-use iosdb_client::{AskError, WRONG_PORT, ask};
+use iosdb_client::driver::{AskError, WRONG_PORT, ask};
 use iosdb_core::{
     configuration::Change,
     ids::NodeId,

@@ -8,7 +8,7 @@ use crate::{
     output::line,
 };
 use clap::Subcommand;
-use iosdb_client::{ChangeError, Changed, Operator, ask};
+use iosdb_client::{ChangeError, Changed, Operator, driver::ask};
 use iosdb_core::{
     level,
     membership::{Edit, EditError, Setting},

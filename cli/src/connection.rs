@@ -6,7 +6,7 @@ use crate::{
     options::Global,
 };
 use bytes::Bytes;
-use iosdb_client::{WRONG_PORT, ask, driver::Driver};
+use iosdb_client::driver::{Driver, WRONG_PORT, ask};
 use iosdb_core::{
     client::{Ask, ClientOptions, OperationId, Outcome},
     ids::Revision,

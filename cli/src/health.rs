@@ -7,7 +7,7 @@ use crate::{
     options::{Format, Global},
     output::{columns, data, format_span, line},
 };
-use iosdb_client::ask_member;
+use iosdb_client::driver::ask_member;
 use iosdb_core::{
     message::{Body, ClientRequest, ClientResponse},
     time::Span,

@@ -7,7 +7,7 @@ use crate::{
     exit::{Exit, Failure},
     options::Global,
 };
-use iosdb_client::{AskError, ask, ask_member, find_cluster};
+use iosdb_client::driver::{AskError, ask, ask_member, find_cluster};
 use iosdb_core::{
     ids::NodeId,
     message::{Body, ClientRequest, ClientResponse, Refusal},

@@ -9,7 +9,7 @@ use crate::{
     output::{columns, data, line, notice},
 };
 use clap::{ArgGroup, Args, Subcommand};
-use iosdb_client::{ChangeError, Changed, Operator, ask_status};
+use iosdb_client::{ChangeError, Changed, Operator, driver::ask_status};
 use iosdb_core::{
     ids::{DiskNonce, Index, NodeId, NodeSet},
     membership::{Addresses, Disk, Edit, Roster, Setting},

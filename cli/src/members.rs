@@ -7,7 +7,7 @@ use crate::{
     options::Global,
     shell_commands::{as_user, is_service, machine},
 };
-use iosdb_client::{AskError, WRONG_PORT, ask};
+use iosdb_client::driver::{AskError, WRONG_PORT, ask};
 use iosdb_core::{
     ids::{ClusterId, Epoch, NodeId},
     message::{Admin, ClientRequest, ClientResponse, Launch, Report, Role, Status, is_address},

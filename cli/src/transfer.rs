@@ -6,7 +6,7 @@ use crate::{
     options::{Format, Global},
     output::line,
 };
-use iosdb_client::ask;
+use iosdb_client::driver::ask;
 use iosdb_core::{
     ids::NodeId,
     message::{Admin, Body, ClientRequest, ClientResponse, Refusal},

@@ -9,7 +9,7 @@ use crate::{
     outcome::{FaultOutcome, RunError, failed},
     test_cluster::{TestCluster, no_effect, skipped, took_effect},
 };
-use iosdb_client::ask;
+use iosdb_client::driver::ask;
 use iosdb_core::{
     ids::NodeId,
     message::{Admin, ClientRequest, Role},

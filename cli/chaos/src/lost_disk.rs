@@ -5,7 +5,7 @@ use crate::{
     process_faults::killed,
     test_cluster::{RECOVERY_TIMEOUT, TestCluster, took_effect},
 };
-use iosdb_client::ask;
+use iosdb_client::driver::ask;
 use iosdb_core::{
     ids::{DiskNonce, NodeId},
     message::{Admin, ClientRequest, ClientResponse},

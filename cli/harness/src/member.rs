@@ -1,7 +1,7 @@
 //! One member: its files and its process.
 
 use crate::error::LaunchError;
-use iosdb_client::ask_status;
+use iosdb_client::driver::ask_status;
 use iosdb_core::{message::Status, time::Span};
 use rustix::process::{Pid, Signal, kill_process};
 use std::{

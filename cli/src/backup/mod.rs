@@ -7,6 +7,7 @@
 pub mod arguments;
 pub mod file;
 mod restore;
+mod snapshot_copy;
 pub mod target;
 
 pub use restore::restore;
@@ -21,7 +22,7 @@ use crate::{
 };
 use arguments::{Backup, BackupCommand};
 use file::{dated, delete_oldest};
-use iosdb_client::{SnapshotCopy, find_cluster};
+use iosdb_client::driver::find_cluster;
 use iosdb_core::{
     configuration::{Configuration, ConfigurationDraft},
     ids::{ClusterId, Revision},
@@ -30,9 +31,13 @@ use iosdb_core::{
     time::Span,
 };
 use iosdb_net::clock::{Clock, unix_ns};
-use iosdb_store::files::backup::{Encoder, Head, utc};
-use iosdb_store::{Transaction, codec::encode_list};
+use iosdb_store::{
+    Transaction,
+    codec::encode_list,
+    files::backup::{Encoder, Head, utc},
+};
 use serde_json::json;
+use snapshot_copy::SnapshotCopy;
 use std::{cmp::Reverse, io, path::Path, thread, time::Duration};
 use target::{Target, Writer, remove_abandoned};
 

@@ -4,7 +4,7 @@
 //! `/proc/PID/fd` the sockets of a process. Without `/proc`, or without permission to read it, the time of the servers
 //! is reported as not known.
 
-use iosdb_client::{ask, find_cluster};
+use iosdb_client::driver::{ask, find_cluster};
 use iosdb_core::{
     ids::ClusterId,
     message::{Body, ClientRequest, ClientResponse},

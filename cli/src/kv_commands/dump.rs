@@ -15,19 +15,19 @@ use crate::{
     temp_dir,
 };
 use bytes::Bytes;
-use iosdb_client::find_cluster;
+use iosdb_client::driver::find_cluster;
 use iosdb_core::{
     ids::{LeaseId, Revision},
     service::Access,
     time::Span,
 };
-use iosdb_store::files::{
-    backup,
-    export::{self, FORMAT},
-};
 use iosdb_store::{
     Keys, Limits, List, Operation, Outcome, Pair, Part, Problem, Reply,
     codec::{Item, encode_list},
+    files::{
+        backup,
+        export::{self, FORMAT},
+    },
     request::encode,
 };
 use serde::Deserialize;

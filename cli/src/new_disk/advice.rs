@@ -6,7 +6,7 @@ use crate::{
     serve_command::ServeCommand,
     shell_commands::{absolute_text, quoted},
 };
-use iosdb_client::ask_status;
+use iosdb_client::driver::ask_status;
 use iosdb_core::{OpenError, interface::Fault, journal::JournalError, message::LinkRefusal, time::Span};
 use iosdb_server::{directory::DirectoryError, server::ServerError};
 

@@ -19,7 +19,7 @@ use crate::{
     options::{Global, Serve},
     serve_command::ServeCommand,
 };
-use iosdb_client::ask_status;
+use iosdb_client::driver::ask_status;
 use iosdb_core::{
     configuration::Configuration,
     ids::{NodeId, NodeSet},

@@ -4,7 +4,7 @@ use crate::{
     fixture::{Cluster, connect, eventually},
     http::{ask, get},
 };
-use iosdb_client::ask_status;
+use iosdb_client::driver::ask_status;
 use iosdb_core::time::Span;
 use iosdb_gateway::{
     client::{CallError, Client},

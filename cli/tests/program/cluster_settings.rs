@@ -1,7 +1,7 @@
 //! `ios cluster`: changes settings of a running cluster, which all members remember.
 
 use crate::fixture::{Cluster, eventually};
-use iosdb_client::ask;
+use iosdb_client::driver::ask;
 use iosdb_core::{
     message::{Body, ClientRequest, ClientResponse},
     time::Span,

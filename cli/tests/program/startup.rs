@@ -1,7 +1,7 @@
 //! The start of a member in a difficult environment: unknown host names, missing addresses, and a log that is not read.
 
 use crate::fixture::{Cluster, IOS, Process, TIMEOUT, clean, connect, eventually, http::get, own_address};
-use iosdb_client::ask_report;
+use iosdb_client::driver::ask_report;
 use iosdb_core::{ids::NodeId, time::Span};
 use rustix::process::Signal;
 use std::{

@@ -39,13 +39,11 @@ pub mod driver;
 mod entry;
 mod error;
 mod monitor;
-mod reconfigure;
-mod snapshot_copy;
+mod operator;
 mod transaction;
 mod worker;
 
 pub use blocking::{Election, Leaders, Leadership, Lease, Lock, LockGuard, Range, Store, Watch};
-pub use driver::one_shot::{AskError, WRONG_PORT, ask, ask_member, ask_report, ask_status, connect, find_cluster};
 pub use entry::{Change, Entry, LeaseInfo, LeaseState, Value};
 pub use error::{Effect, StoreError};
 pub use iosdb_core::{
@@ -57,6 +55,5 @@ pub use iosdb_store::{
     Brief, Problem, Relation,
     recipes::{Fence, Leader},
 };
-pub use reconfigure::{ChangeError, Changed, Operator};
-pub use snapshot_copy::SnapshotCopy;
+pub use operator::{ChangeError, Changed, Operator};
 pub use transaction::{Committed, Compare, Operation, OperationResult, Transaction};

@@ -24,7 +24,7 @@ use iosdb::{
     options::{Format, Global},
     output::{data, line},
 };
-use iosdb_client::{ask_status, find_cluster};
+use iosdb_client::driver::{ask_status, find_cluster};
 use iosdb_core::{service::Access, time::Span};
 use iosdb_harness::Addresses;
 use iosdb_server::{

@@ -1,7 +1,7 @@
 //! One connection to an etcd, and the few calls that an import or an export needs.
 
 use super::stream::{Stream, Tls};
-use iosdb_client::connect;
+use iosdb_client::driver::connect;
 use iosdb_core::{
     ids::LeaseId,
     time::{Span, Time},

@@ -19,13 +19,20 @@
 //!
 //! The driver has no thread of its own. [`Driver::turn`] sends submitted requests, waits, and collects outcomes. So
 //! a batch of answers takes one read, and the requests that follow it one write.
+//!
+//! [`ask`] and [`DirectConnection`] talk to one member, without a session or retries, for example to read its status.
 
+mod direct;
 mod inputs;
-pub(crate) mod one_shot;
 mod routes;
 mod shared_connection;
 
+pub use direct::{
+    AskError, DirectConnection, WRONG_PORT, ask, ask_member, ask_report, ask_status, connect, find_cluster,
+};
+
 use bytes::Bytes;
+use direct::{OTHER_CLUSTER, unreadable};
 use inputs::Inputs;
 use iosdb_core::{
     client::{
@@ -49,7 +56,6 @@ use iosdb_net::{
     timer::Timer,
 };
 use mio::{Events, Interest, Poll, Token, Waker, net::TcpStream};
-use one_shot::{OTHER_CLUSTER, unreadable};
 use routes::Routes;
 use shared_connection::SharedConnection;
 use std::{

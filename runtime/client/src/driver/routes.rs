@@ -26,7 +26,9 @@ impl Routes {
     /// Marks a request as sent by `lane`.
     pub fn mark(&mut self, lane: usize, request: &mut ClientRequest) {
         let tag = match &mut request.body {
-            Body::Write { session, .. } if self.by_lane[lane] != Some(*session) => return self.settle(lane, *session),
+            Body::Write { session, .. } if self.by_lane[lane] != Some(*session) => {
+                return self.assign_session(lane, *session);
+            }
             Body::Write { .. } | Body::Inquire { request: RequestKey::Write(..) } => return,
             Body::Inquire { request: RequestKey::Tag(tag) } => tag,
             _ => &mut request.tag,
@@ -62,7 +64,7 @@ impl Routes {
         }
     }
 
-    fn settle(&mut self, lane: usize, session: SessionId) {
+    fn assign_session(&mut self, lane: usize, session: SessionId) {
         if let Some(old) = self.by_lane[lane].replace(session) {
             self.by_session.remove(&old);
         }

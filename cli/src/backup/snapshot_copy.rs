@@ -1,7 +1,7 @@
 //! Copies the snapshot of one member, block by block, for a backup.
 
-use crate::driver::one_shot::Connection;
 use bytes::Bytes;
+use iosdb_client::driver::DirectConnection;
 use iosdb_core::{
     ids::{ClusterId, Index},
     journal::checksum,
@@ -17,9 +17,9 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// A snapshot of which some blocks have arrived.
 #[derive(Debug)]
 pub struct SnapshotCopy {
-    connection: Connection,
+    connection: DirectConnection,
     /// The longest time without progress.
-    patience: Span,
+    timeout: Span,
     snapshot: DurableSnapshot,
     /// Number of blocks that have arrived, and the checksum over them.
     next: u64,
@@ -32,17 +32,17 @@ impl SnapshotCopy {
         cluster: ClusterId,
         address: impl Into<Address>,
         above: Index,
-        patience: Span,
+        timeout: Span,
     ) -> io::Result<SnapshotCopy> {
-        let mut connection = Connection::to_member(cluster, &address.into(), patience)?;
+        let mut connection = DirectConnection::to_member(cluster, &address.into(), timeout)?;
         let mut progress = None;
         loop {
             match connection.ask(&ClientRequest::new(0, Admin::Snapshot { above }))? {
                 ClientResponse::Snapshot { snapshot: Some(snapshot), .. } => {
-                    return Ok(Self { connection, patience, snapshot: *snapshot, next: 0, checksum: 0 });
+                    return Ok(Self { connection, timeout, snapshot: *snapshot, next: 0, checksum: 0 });
                 }
                 ClientResponse::Snapshot { written, .. } if progress.replace(written) != Some(written) => {
-                    connection.extend(patience)
+                    connection.set_timeout(timeout)
                 }
                 ClientResponse::Snapshot { .. } => {}
                 other => return Err(unexpected(&other)),
@@ -62,7 +62,7 @@ impl SnapshotCopy {
             let is_whole = self.checksum == seal.checksum;
             return if is_whole { Ok(None) } else { Err(io::Error::other("what it sent does not fit its checksum")) };
         }
-        self.connection.extend(self.patience);
+        self.connection.set_timeout(self.timeout);
         loop {
             match self.connection.ask(&ClientRequest::new(0, Admin::SnapshotBlock { seal, number: self.next }))? {
                 ClientResponse::SnapshotBlock { payload, .. } if payload.len() == seal.bytes_of(self.next) => {
@@ -82,8 +82,8 @@ impl SnapshotCopy {
 }
 
 #[expect(clippy::disallowed_methods, reason = "the caller has asked to wait, and nobody else does")]
-fn pause(connection: &mut Connection, why: &str) -> io::Result<()> {
-    if connection.is_over() {
+fn pause(connection: &mut DirectConnection, why: &str) -> io::Result<()> {
+    if connection.has_timed_out() {
         return Err(io::Error::new(io::ErrorKind::TimedOut, why));
     }
     thread::sleep(PAUSE);

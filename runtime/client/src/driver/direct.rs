@@ -21,19 +21,19 @@ use std::{
 };
 
 /// Longest wait for a node to report its cluster.
-const FIND_WITHIN: Span = Span::secs(1);
+const FIND_TIMEOUT: Span = Span::secs(1);
 
 /// The beginning of every error about a port at which something else than a member's port for clients answers.
 pub const WRONG_PORT: &str = "not a client port of Ios";
 /// The beginning of the error for an address at which a member of another cluster answers.
-pub const OTHER_CLUSTER: &str = "it belongs to another cluster";
+pub(super) const OTHER_CLUSTER: &str = "it belongs to another cluster";
 
 /// Asks a node for its status.
 pub fn ask_status(address: impl Into<Address>, timeout: Span) -> io::Result<Status> {
     match ask(address, &ClientRequest::new(0, Admin::Status), timeout)? {
         ClientResponse::Status { status, .. } => Ok(*status),
         ClientResponse::Refused { refusal, .. } => Err(io::Error::other(refusal.to_string())),
-        _ => Err(io::Error::other("it did not answer the question")),
+        _ => Err(io::Error::other("it sent an unexpected response")),
     }
 }
 
@@ -42,13 +42,13 @@ pub fn ask_report(address: impl Into<Address>, timeout: Span) -> io::Result<Repo
     match ask(address, &ClientRequest::new(0, Admin::Report), timeout)? {
         ClientResponse::Report { report, .. } => Ok(*report),
         ClientResponse::Refused { refusal, .. } => Err(io::Error::other(refusal.to_string())),
-        _ => Err(io::Error::other("it did not answer the question")),
+        _ => Err(io::Error::other("it sent an unexpected response")),
     }
 }
 
 /// Sends a request that needs no session, and returns the node's first response.
 pub fn ask(address: impl Into<Address>, request: &ClientRequest, timeout: Span) -> Result<ClientResponse, AskError> {
-    Connection::begin(&address.into(), timeout)?.ask(request)
+    DirectConnection::open(&address.into(), timeout)?.ask(request)
 }
 
 /// Like [`ask`], but sends the request only if the node belongs to `cluster`.
@@ -58,7 +58,7 @@ pub fn ask_member(
     request: &ClientRequest,
     timeout: Span,
 ) -> Result<ClientResponse, AskError> {
-    Connection::to_member(cluster, &address.into(), timeout).map_err(AskError::NotDelivered)?.ask(request)
+    DirectConnection::to_member(cluster, &address.into(), timeout).map_err(AskError::NotDelivered)?.ask(request)
 }
 
 /// Finds the cluster that these addresses belong to, by the same rules as all clients: see [`ClusterChoice`]. The error
@@ -68,7 +68,7 @@ pub fn find_cluster(addresses: &[String], timeout: Span) -> io::Result<ClusterId
     let deadline = clock.now() + timeout;
     let (mut choice, mut errors) = (ClusterChoice::new(addresses), Vec::new());
     for address in addresses {
-        let left = deadline.since(clock.now()).min(FIND_WITHIN);
+        let left = deadline.since(clock.now()).min(FIND_TIMEOUT);
         match ask(address.as_str(), &ClientRequest::new(0, Body::Members), left) {
             Ok(ClientResponse::Members { node, cluster, members, .. }) => choice.hear(address, node, cluster, &members),
             Ok(_) => choice.miss(address),
@@ -86,16 +86,16 @@ pub fn find_cluster(addresses: &[String], timeout: Span) -> io::Result<ClusterId
 
 /// A connection to one node for requests in sequence.
 #[derive(Debug)]
-pub(crate) struct Connection {
+pub struct DirectConnection {
     socket: TcpStream,
     clock: Clock,
     deadline: Time,
 }
 
-impl Connection {
+impl DirectConnection {
     /// Connects to a node of `cluster`, and to no other.
-    pub(crate) fn to_member(cluster: ClusterId, address: &Address, timeout: Span) -> io::Result<Self> {
-        let mut connection = Self::begin(address, timeout)?;
+    pub fn to_member(cluster: ClusterId, address: &Address, timeout: Span) -> io::Result<Self> {
+        let mut connection = Self::open(address, timeout)?;
         match connection.ask(&ClientRequest::new(0, Body::Members))? {
             ClientResponse::Members { cluster: Some(its), .. } if its.id == cluster => Ok(connection),
             ClientResponse::Members { cluster: Some(its), .. } => {
@@ -106,15 +106,16 @@ impl Connection {
     }
 
     /// Gives the next requests this much time.
-    pub(crate) fn extend(&mut self, timeout: Span) {
+    pub fn set_timeout(&mut self, timeout: Span) {
         self.deadline = self.clock.now() + timeout;
     }
 
-    pub(crate) fn is_over(&mut self) -> bool {
+    /// Whether the time for requests has passed.
+    pub fn has_timed_out(&mut self) -> bool {
         self.clock.now() >= self.deadline
     }
 
-    fn begin(address: &Address, timeout: Span) -> Result<Self, AskError> {
+    fn open(address: &Address, timeout: Span) -> Result<Self, AskError> {
         let mut clock = Clock::default();
         let deadline = clock.now() + timeout;
         let socket = connect_until(address, &mut clock, deadline).map_err(AskError::NotDelivered)?;
@@ -122,7 +123,8 @@ impl Connection {
         Ok(Self { socket, clock, deadline })
     }
 
-    pub(crate) fn ask(&mut self, request: &ClientRequest) -> Result<ClientResponse, AskError> {
+    /// Sends a request and returns the first response.
+    pub fn ask(&mut self, request: &ClientRequest) -> Result<ClientResponse, AskError> {
         let mut encoder = Encoder::default();
         let request = request.clone().by(Caller::ANONYMOUS.with_program(super::program_name()));
         let request = encoder.encode(&request).map_err(|error| AskError::NotDelivered(refused(error)))?;
@@ -198,7 +200,7 @@ fn refused(error: FrameError) -> io::Error {
 }
 
 /// The error for an answer that is no response. If it comes from another kind of port, the error says which.
-pub(crate) fn unreadable(error: FrameError) -> io::Error {
+pub(super) fn unreadable(error: FrameError) -> io::Error {
     let found = match error {
         FrameError::WrongKind { actual: Kind::Peer, .. } => "it is the `peer` port of a member",
         FrameError::Magic(b'H') => "it speaks only HTTP, as a `metrics` address or a server of `etcd` does",

@@ -1,7 +1,7 @@
 //! Changes the configuration of a running cluster: reads the leader's roster, edits it, asks for the change, and waits
 //! until it is in force. If the leader is to be removed, it hands over first.
 
-use crate::driver::one_shot::{AskError, ask_member, find_cluster};
+use crate::driver::{AskError, ask_member, find_cluster};
 use iosdb_core::{
     configuration::Change,
     ids::ClusterId,
@@ -15,7 +15,7 @@ use std::{collections::VecDeque, fmt, io, time::Duration};
 /// The pause before a member is asked again.
 const PAUSE: Duration = Duration::from_millis(20);
 /// Longest wait for the roster of one member, so that one that hangs does not use up the time.
-const ROSTER_WITHIN: Span = Span::secs(1);
+const ROSTER_TIMEOUT: Span = Span::secs(1);
 
 /// The reason why a cluster does not have the configuration that was asked for.
 #[derive(Debug)]
@@ -57,7 +57,7 @@ pub struct Operator {
     /// The given endpoints and the client addresses of all members seen, the leader's first.
     endpoints: VecDeque<String>,
     /// Why members did not answer when the roster was last read.
-    troubles: Vec<String>,
+    errors: Vec<String>,
     clock: Clock,
     deadline: Time,
 }
@@ -68,19 +68,19 @@ impl Operator {
         let cluster = find_cluster(endpoints, timeout).map_err(|why| ChangeError::Unreachable(why.to_string()))?;
         let mut clock = Clock::default();
         let deadline = clock.now() + timeout;
-        Ok(Self { cluster, endpoints: endpoints.iter().cloned().collect(), troubles: Vec::new(), clock, deadline })
+        Ok(Self { cluster, endpoints: endpoints.iter().cloned().collect(), errors: Vec::new(), clock, deadline })
     }
 
     /// The roster of the leader. Without one, that of a member in the latest epoch.
     pub fn roster(&mut self) -> Result<Roster, ChangeError> {
-        let (mut newest, mut place): (Option<Roster>, usize) = (None, 0);
-        self.troubles.clear();
-        while let Some(endpoint) = self.endpoints.get(place).cloned() {
-            place += 1;
+        let (mut newest, mut index): (Option<Roster>, usize) = (None, 0);
+        self.errors.clear();
+        while let Some(endpoint) = self.endpoints.get(index).cloned() {
+            index += 1;
             let roster = match self.roster_at(&endpoint) {
                 Ok(roster) => roster,
                 Err(why) => {
-                    self.troubles.push(format!("{endpoint}: {why}"));
+                    self.errors.push(format!("{endpoint}: {why}"));
                     continue;
                 }
             };
@@ -91,16 +91,16 @@ impl Operator {
             }
             let is_outdated = newest.as_ref().is_some_and(|newest| newest.in_force.epoch > roster.in_force.epoch);
             if leads(&roster) && !is_outdated {
-                self.endpoints.rotate_left(place - 1);
+                self.endpoints.rotate_left(index - 1);
                 return Ok(roster);
             }
             newest = if is_outdated { newest } else { Some(roster) };
         }
-        newest.ok_or_else(|| ChangeError::Unreachable(self.troubles.join("; ")))
+        newest.ok_or_else(|| ChangeError::Unreachable(self.errors.join("; ")))
     }
 
     fn roster_at(&self, endpoint: &str) -> Result<Roster, String> {
-        match ask_member(self.cluster, endpoint, &ClientRequest::new(0, Admin::Roster), ROSTER_WITHIN) {
+        match ask_member(self.cluster, endpoint, &ClientRequest::new(0, Admin::Roster), ROSTER_TIMEOUT) {
             Ok(ClientResponse::Roster { roster, .. }) => Ok(*roster),
             Ok(_) => Err("it gave an unexpected answer".to_owned()),
             Err(error) => Err(io::Error::from(error).to_string()),
@@ -129,7 +129,7 @@ impl Operator {
             let before = first.insert(before.unwrap_or_else(|| roster.clone()));
             let obstacle = match roster.edited(edit) {
                 _ if !leads(&roster) => {
-                    ChangeError::Unreachable([&self.troubles[..], &["see `ios doctor`".to_owned()]].concat().join("; "))
+                    ChangeError::Unreachable([&self.errors[..], &["see `ios doctor`".to_owned()]].concat().join("; "))
                 }
                 Ok(None) => return Ok(Changed { before: roster.clone(), after: roster }),
                 Ok(Some(change)) => {
@@ -159,7 +159,7 @@ impl Operator {
     }
 
     fn ask_leader(&mut self, request: &ClientRequest) -> Result<ClientResponse, AskError> {
-        let left = self.deadline.since(self.clock.now()).max(ROSTER_WITHIN);
+        let left = self.deadline.since(self.clock.now()).max(ROSTER_TIMEOUT);
         ask_member(self.cluster, self.endpoints[0].as_str(), request, left)
     }
 
@@ -167,7 +167,7 @@ impl Operator {
     /// of the epoch: only then may the disks of removed members be destroyed.
     fn await_epoch(&mut self, change: &Change) -> Result<Roster, ChangeError> {
         // The last refusal may have come just before the end of the time.
-        self.deadline = self.deadline.max(self.clock.now() + ROSTER_WITHIN);
+        self.deadline = self.deadline.max(self.clock.now() + ROSTER_TIMEOUT);
         loop {
             if let Ok(roster) = self.roster() {
                 let epoch = roster.in_force.epoch;
