@@ -65,7 +65,7 @@ pub fn in_force(global: &Global) -> Result<InForce, Failure> {
 
 /// A client for the configuration of the cluster that the command line names.
 pub fn operator(global: &Global) -> Result<Operator, Failure> {
-    Ok(Operator::connect(&endpoints(global)?, global.timeout)?)
+    Ok(Operator::connect(endpoints(global)?, global.timeout.into())?)
 }
 
 /// Changes the configuration, and waits until the new one is in force.

@@ -228,7 +228,7 @@ fn cannot_join(endpoint: &str, why: impl Display) -> Failure {
 
 /// The roster of the cluster at the endpoint of `--join`.
 pub fn roster_at(endpoint: &str, timeout: Span) -> Result<Roster, Failure> {
-    let roster = Operator::connect(&[endpoint.to_owned()], timeout).and_then(|mut operator| operator.roster());
+    let roster = Operator::connect([endpoint], timeout.into()).and_then(|mut operator| operator.roster());
     roster.map_err(|error| match error {
         ChangeError::Unreachable(why) => cannot_join(endpoint, why),
         error => error.into(),

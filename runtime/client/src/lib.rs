@@ -48,7 +48,8 @@ pub use entry::{Change, Entry, LeaseInfo, LeaseState, Value};
 pub use error::{Effect, StoreError};
 pub use iosdb_core::{
     client::{ClientOptions, WhyNotDone, WhyUnknown},
-    ids::{LeaseId, Revision},
+    ids::{LeaseId, NodeId, Revision},
+    membership::{Addresses, Edit, EditError, Roster, Setting},
     message::Refusal,
 };
 pub use iosdb_store::{

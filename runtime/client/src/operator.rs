@@ -50,7 +50,16 @@ pub struct Changed {
     pub after: Roster,
 }
 
-/// A client that reads and changes the configuration of one cluster.
+/// A client that reads and changes the members and settings of one cluster. Its calls block.
+///
+/// ```no_run
+/// use iosdb_client::{Edit, NodeId, Operator};
+/// use std::time::Duration;
+///
+/// let mut operator = Operator::connect(["10.0.0.1:7200"], Duration::from_secs(30))?;
+/// operator.change(&Edit { remove: [NodeId(4)].into_iter().collect(), ..Edit::default() }, false)?;
+/// # Ok::<(), iosdb_client::ChangeError>(())
+/// ```
 #[derive(Debug)]
 pub struct Operator {
     cluster: ClusterId,
@@ -59,16 +68,19 @@ pub struct Operator {
     /// Why members did not answer when the roster was last read.
     errors: Vec<String>,
     clock: Clock,
+    timeout: Span,
+    /// When the current change times out.
     deadline: Time,
 }
 
 impl Operator {
-    /// Finds the cluster at these client addresses. Everything that follows must be done within `timeout`.
-    pub fn connect(endpoints: &[String], timeout: Span) -> Result<Self, ChangeError> {
-        let cluster = find_cluster(endpoints, timeout).map_err(|why| ChangeError::Unreachable(why.to_string()))?;
-        let mut clock = Clock::default();
-        let deadline = clock.now() + timeout;
-        Ok(Self { cluster, endpoints: endpoints.iter().cloned().collect(), errors: Vec::new(), clock, deadline })
+    /// Finds the cluster. `addresses` are the `host:port` of one or more members. This call, and each later change,
+    /// fails after `timeout`.
+    pub fn connect(addresses: impl IntoIterator<Item: ToString>, timeout: Duration) -> Result<Self, ChangeError> {
+        let endpoints: Vec<String> = addresses.into_iter().map(|address| address.to_string()).collect();
+        let (clock, timeout) = (Clock::default(), Span::from(timeout));
+        let cluster = find_cluster(&endpoints, timeout).map_err(|why| ChangeError::Unreachable(why.to_string()))?;
+        Ok(Self { cluster, endpoints: endpoints.into(), errors: Vec::new(), clock, timeout, deadline: Time::ZERO })
     }
 
     /// The roster of the leader. Without one, that of a member in the latest epoch.
@@ -121,6 +133,7 @@ impl Operator {
         force: bool,
         check: impl FnOnce(&Roster, &Change) -> Result<(), String>,
     ) -> Result<Changed, ChangeError> {
+        self.deadline = self.clock.now() + self.timeout;
         let mut check = Some(check);
         let mut first: Option<Roster> = None;
         loop {
