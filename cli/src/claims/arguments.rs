@@ -89,7 +89,7 @@ pub struct Run {
     /// Do not wait for other holders; the same as --wait 0s
     #[arg(long, conflicts_with = "wait")]
     pub r#try: bool,
-    /// Exit with this code, and silently, in place of 9 and 3: when the command is left to another holder
+    /// Exit with this code, and silently, instead of 9 and 3: when the command is left to another holder
     #[arg(long, value_name = "CODE")]
     pub conflict_exit_code: Option<u8>,
     /// The command and its arguments

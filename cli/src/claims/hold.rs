@@ -163,7 +163,7 @@ impl Holder<'_> {
         }
     }
 
-    /// The error after the wait. The cluster may have failed since it has named the key ahead, so it is asked again.
+    /// The error after the wait. The cluster may have failed since it reported the key ahead, so it is asked again.
     fn not_obtained(&self) -> Failure {
         let Some(behind) = &self.behind else {
             let why = self.last_error.as_deref().unwrap_or("no member answered in time");
@@ -172,8 +172,8 @@ impl Holder<'_> {
         match self.store.get(behind) {
             Ok(value) => {
                 let value = value.map(|value| value.bytes).filter(|value| !value.is_empty());
-                let who = value.map(|value| format!(": {}", printable(&value))).unwrap_or_default();
-                Failure::new(Exit::NotObtained, format!("not obtained: {} is ahead{who}", behind.escape_ascii()))
+                let holder = value.map(|value| format!(": {}", printable(&value))).unwrap_or_default();
+                Failure::new(Exit::NotObtained, format!("not obtained: {} is ahead{holder}", behind.escape_ascii()))
             }
             Err(error) => Failure::new(Exit::Unreachable, format!("not obtained: {error}")),
         }

@@ -41,7 +41,7 @@ impl Period {
         Ok(Self { key, lease: grant(store, ttl(length))? })
     }
 
-    /// Records a successful run. `holder` says who has made it.
+    /// Records a successful run. `holder` describes its process.
     pub fn record(self, store: &Store, holder: &[u8]) -> Result<(), Failure> {
         match store.put_with_lease(&self.key, holder, self.lease).map_err(Failure::from) {
             Ok(_) => Ok(()),

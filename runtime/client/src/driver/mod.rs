@@ -14,7 +14,7 @@
 //! - A lane that reconnects to an address whose connection it has left gets a new connection, which others may join.
 //! - If a connection breaks, it breaks for all its lanes. A connection without lanes is closed.
 //!
-//! All lanes belong to one cluster. Once a lane has confirmed the cluster, every other lane is told before its next
+//! All lanes belong to one cluster. Once a lane has confirmed the cluster, every other lane joins it before its next
 //! step, so no two lanes can choose differently.
 //!
 //! The driver has no thread of its own. [`Driver::turn`] sends submitted requests, waits, and collects outcomes. So

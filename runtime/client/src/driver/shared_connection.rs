@@ -20,7 +20,7 @@ pub(super) struct SharedConnection {
     /// Whether it is in `Driver::ready`, and in `Driver::unsent`.
     pub(super) ready: bool,
     pub(super) unsent: bool,
-    /// When the lanes were last told that bytes arrive.
+    /// When the lanes were last notified that bytes arrive.
     pub(super) reported: Time,
     /// The attached lanes, each with its endpoint for this connection.
     pub(super) lanes: BTreeMap<usize, EndpointId>,
