@@ -33,6 +33,7 @@
 pub mod asynchronous;
 // The blocking store runs the same futures.
 #[cfg(not(any(feature = "tokio", doc)))]
+#[allow(dead_code, unused_imports, reason = "its guards replace a few methods of the async ones")]
 mod asynchronous;
 mod blocking;
 pub mod driver;
