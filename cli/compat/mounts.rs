@@ -2,8 +2,7 @@
 
 use crate::{
     fixture::{
-        Cluster, IOS, Process, advice::AdvisedCluster, assert_success, clean, connect, doctor::doctor, eventually,
-        own_address,
+        Cluster, IOS, Process, advice::AdvisedCluster, assert_success, clean, doctor::doctor, eventually, own_address,
     },
     tools::{require_root, tool},
 };
@@ -181,6 +180,6 @@ fn member_starts_as_soon_as_its_host_name_resolves() {
     eventually("the member waits", || cluster.log(0).contains("cannot be resolved yet"));
     // Written in place, because the bind mount shows this very file.
     fs::write(&hosts, format!("127.0.0.1 localhost\n{} late.invalid\n", own_address())).unwrap();
-    drop(connect(cluster.client_address(0)));
+    cluster.leader();
     assert_eq!(member.stop(Signal::TERM).0, Some(0));
 }

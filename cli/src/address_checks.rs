@@ -119,7 +119,7 @@ fn check_port(roster: &Roster, id: NodeId, port: Port, address: &str) -> Result<
             Err("a member of another cluster answers there".to_owned())
         }
         Ok(ClientResponse::Members { node, .. }) if node != id || port == Port::Peer => {
-            Err(format!("it is the `client` port of {node}"))
+            Err(format!("{node} serves clients there"))
         }
         Ok(_) => Ok(()),
         Err(AskError::NotDelivered(error)) if error.kind() != io::ErrorKind::ConnectionRefused => {

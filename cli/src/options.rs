@@ -123,7 +123,7 @@ pub struct Serve {
     #[arg(long, visible_alias = "listen-etcd", value_name = "HOST:PORT", env = "IOS_ETCD", value_parser = address)]
     pub etcd: Option<String>,
     /// Serve only health checks and metrics on this address
-    #[arg(long, visible_alias = "listen-metrics", value_name = "HOST:PORT", env = "IOS_METRICS")]
+    #[arg(long, alias = "listen-metrics", value_name = "HOST:PORT", env = "IOS_METRICS")]
     #[arg(value_parser = address)]
     pub metrics: Option<String>,
     /// Stop cleanly when standard input ends, for example when the parent process dies

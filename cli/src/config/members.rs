@@ -88,9 +88,7 @@ pub fn check_member(member: &Member, others: &[Member]) -> Result<(), String> {
     }
     for (key, address) in [("http", http), ("etcd", etcd), ("metrics", metrics)] {
         if let Some(address) = address.as_ref().filter(|address| [peer, client].contains(address)) {
-            return Err(format!(
-                "member {id} uses {address} twice; give `{key}` its own address, or remove it: `client` serves it too"
-            ));
+            return Err(format!("member {id} uses {address} twice; give `{key}` its own address, or remove it"));
         }
     }
     check_listen(member)

@@ -390,9 +390,7 @@ fn members_need_distinct_ids_and_addresses() {
     );
     check(
         &format!("{MEMBERS}http = \"127.0.0.1:8080\"\n"),
-        expect![
-            "ios.toml:6: member n0 uses 127.0.0.1:8080 twice; give `http` its own address, or remove it: `client` serves it too"
-        ],
+        expect!["ios.toml:6: member n0 uses 127.0.0.1:8080 twice; give `http` its own address, or remove it"],
     );
     check(
         &format!("{MEMBERS}http = \"127.0.0.3:8080\"\n"),

@@ -31,9 +31,11 @@ fn an_endpoint_that_is_no_address_is_refused() {
 
 #[test]
 fn another_port_of_a_member_is_named_without_waiting_for_the_timeout() {
-    let cluster = Cluster::start(1, "");
+    let mut cluster = Cluster::prepare(1, "");
+    let metrics = std::net::SocketAddr::from((cluster.addresses[0], 7500));
+    cluster.start_member_after(0, &format!("export IOS_METRICS={metrics}"));
     cluster.ios(&["put", "a", "1"]);
-    let ports = [(cluster.peer_address(0), "the `peer` port"), (cluster.etcd_address(0), "it speaks HTTP")];
+    let ports = [(cluster.peer_address(0), "the `peer` port"), (metrics, "a `metrics` address")];
     for (address, cause) in ports {
         let endpoint = address.to_string();
         for command in [
@@ -86,10 +88,10 @@ fn a_member_does_not_move_to_an_address_that_cannot_work() {
         ("--peer", "nowhere.invalid:7100".to_owned(), "cannot be resolved"),
         ("--peer", "0.0.0.0:7100".to_owned(), "nobody can connect"),
         ("--peer", cluster.client_address(1).to_string(), "its `client` address too"),
-        ("--peer", cluster.http_address(1).to_string(), "it speaks HTTP"),
+        ("--peer", cluster.http_address(1).to_string(), "n1 serves clients there"),
         ("--client", other.peer_address(0).to_string(), "the `peer` port"),
         ("--client", other.client_address(0).to_string(), "another cluster"),
-        ("--etcd", cluster.client_address(0).to_string(), "the `client` port of n0"),
+        ("--etcd", cluster.client_address(0).to_string(), "n0 serves clients there"),
     ] {
         check_refusal(&mut cluster.command(&["member", "move", "1", port, &address]), 4, &[cause, "--force"]);
     }

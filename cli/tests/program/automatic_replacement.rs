@@ -83,8 +83,9 @@ fn an_empty_directory_waits_while_the_old_one_is_in_use() {
     let (data, log) = (cluster.root.path().join("second"), cluster.root.path().join("second.log"));
     let (config, http) = (cluster.config(), own_address());
     let (config, shown) = (config.display(), data.display());
-    let _second =
-        shell(&format!("{IOS} serve --id 2 --config {config} --data {shown} --http {http}:7300 2> {}", log.display()));
+    // As on another machine: a waiting member answers probes at these addresses.
+    let listen = format!("--listen-client {http}:7200 --http {http}:7300");
+    let _second = shell(&format!("{IOS} serve --id 2 --config {config} --data {shown} {listen} 2> {}", log.display()));
     eventually("it waits", || fs::read_to_string(&log).is_ok_and(|log| log.contains("n2 still runs")));
     assert!(!data.exists());
 }

@@ -288,9 +288,9 @@ fn noise_on_both_ports_ends_in_closed_connections_only() {
             closed(address, &noise[1..]);
             closed(address, &huge(&PeerMessage::PreVote { view: iosdb_core::ids::View::ZERO }));
             closed(address, &huge(&ClientRequest::new(1, Admin::Status)));
-            closed(address, b"GET / HTTP/1.1\r\nHost: ios\r\n\r\n");
             closed(address, &[0xb5; 64]);
         }
+        closed(cluster.peer_address(id), b"GET / HTTP/1.1\r\nHost: ios\r\n\r\n");
     }
     // An incomplete frame must not block other clients.
     let mut silent = TcpStream::connect(cluster.client_address(0)).unwrap();

@@ -107,8 +107,8 @@ fn import_errors_name_their_cause() {
         (format!("https://{nobody}:1"), 2, "needs --cacert"),
         (format!("ftp://{nobody}:1"), 2, "begins with http:// or https://"),
         ("nowhere".to_owned(), 2, "is not an address"),
-        // The port for clients of Ios speaks another protocol.
-        (format!("http://{}", to.client_address(0)), 6, "etcd: "),
+        // The port for members speaks another protocol.
+        (format!("http://{}", to.peer_address(0)), 6, "etcd: "),
     ] {
         let (code, printed) = printed(&source);
         assert!(code == Some(expected) && printed.contains(text), "{source}: {code:?} {printed}");

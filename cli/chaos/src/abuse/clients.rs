@@ -132,13 +132,13 @@ impl ActiveClients {
             Body::Read { mode: ReadMode::Leader, payload: Bytes::from(vec![0; 1 << 20]) },
         ));
         large.truncate(GARBAGE_SIZE);
-        let http = b"GET / HTTP/1.1\r\nHost: ios\r\n\r\n".to_vec();
+        let tls = b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03".to_vec();
         let payload = encode(&[Operation::get(LARGE_KEY)]).expect("it is short");
         Self {
             targets,
             sockets: (0..size.garbage + size.deaf + size.etcd).map(|_| None).collect(),
             size,
-            payloads: [noise, large, vec![b'{'; GARBAGE_SIZE], http],
+            payloads: [noise, large, vec![b'{'; GARBAGE_SIZE], tls],
             read_requests: frame(&ClientRequest::new(0, Body::Read { mode: ReadMode::Leader, payload }))
                 .repeat(READS_PER_BURST),
             range_request: range_request(),

@@ -59,7 +59,7 @@ pub struct BenchAbuse {
     /// Number of connections that request 100 MiB per second and never read the answers
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(0..=1000))]
     pub deaf: u32,
-    /// Number of connections to the port for clients of etcd. A third each sends garbage, stops during the handshake of
+    /// Number of connections to the `etcd` address. A third each sends garbage, stops during the handshake of
     /// HTTP/2, and never reads a reply. Only the temporary cluster gets them
     #[arg(long, value_name = "N", default_value_t = 1000, value_parser = clap::value_parser!(u32).range(0..=1900))]
     pub etcd: u32,

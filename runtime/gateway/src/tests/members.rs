@@ -15,7 +15,7 @@ use iosdb_core::{
     message::InForce,
 };
 
-/// Three members, of which the last has no port for clients of etcd, and the learner n3.
+/// Three members, of which the last has no `etcd` address, and the learner n3.
 pub(super) fn roster() -> Roster {
     let disk = |id: u8| {
         let etcd = (id < 2).then(|| format!("h{id}:2379"));

@@ -73,7 +73,8 @@ fn a_client_that_does_not_read_gets_backpressure_and_is_then_closed() {
         read += socket.read(&mut buffer).unwrap_or(0);
         side.inputs.len() == 2
     });
-    let hello = Input::Client { connection, request: ClientRequest::new(2, Body::Hello) };
+    let caller = iosdb_core::caller::Caller::at(socket.local_addr().unwrap());
+    let hello = Input::Client { connection, request: ClientRequest { caller, ..ClientRequest::new(2, Body::Hello) } };
     assert_eq!(side.inputs, [flow(connection, true), hello]);
     side.inputs.clear();
 
@@ -269,7 +270,10 @@ fn requests_of_many_clients_are_read_in_order_and_answered() {
         sockets.iter_mut().for_each(|socket| socket.write_all(&bytes[bytes.len() / 2..]).unwrap());
         side.turn_until(|side| side.inputs.len() == names.len());
         for input in side.inputs.drain(..) {
-            assert!(matches!(&input, Input::Client { request: heard, .. } if *heard == request(tag)), "{input:?}");
+            assert!(
+                matches!(&input, Input::Client { request: heard, .. } if heard.body == request(tag).body),
+                "{input:?}"
+            );
         }
         names.iter().for_each(|name| side.reply(*name, tag as usize * 20));
     }
