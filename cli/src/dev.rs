@@ -15,7 +15,7 @@ use crate::{
 use clap::Args;
 use iosdb_core::ids::NodeId;
 use iosdb_harness::{LocalCluster, Member, describe_exit};
-use iosdb_server::directory::{Directory, DirectoryError, Owner};
+use iosdb_server::{Directory, DirectoryError, Owner};
 use rustix::process::Pid;
 use std::{
     fs,

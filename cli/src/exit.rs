@@ -7,7 +7,7 @@ use iosdb_core::{
     message::{LinkRefusal, Refusal},
 };
 use iosdb_harness::LaunchError;
-use iosdb_server::server::ServerError;
+use iosdb_server::ServerError;
 use std::{fmt, process::ExitCode};
 
 /// Exit codes. Scripts rely on the numbers, so they never change.

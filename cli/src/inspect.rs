@@ -17,7 +17,7 @@ use iosdb_core::{
     },
     options::JournalOptions,
 };
-use iosdb_server::{directory::Directory, server::ServerError};
+use iosdb_server::{Directory, ServerError};
 use serde_json::{Value, json};
 use std::{collections::BTreeSet, path::Path};
 

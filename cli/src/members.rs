@@ -17,7 +17,7 @@ use iosdb_net::{
     clock::{Clock, unix_ns},
     names,
 };
-use iosdb_server::directory::{Directory, Owner};
+use iosdb_server::{Directory, Owner};
 use std::{collections::BTreeSet, io, net::UdpSocket, path::Path};
 
 /// Longest wait for one member, so that one that hangs does not delay the command.

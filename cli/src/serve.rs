@@ -17,10 +17,7 @@ use crate::{
 use iosdb_core::{ids::NodeId, interface::Fault};
 use iosdb_net::ListenError;
 use iosdb_server::{
-    End,
-    directory::{Directory, DirectoryError},
-    host_info::memory_limit,
-    server::{self, ClientPorts, Server, ServerConfig, ServerError, Stopper},
+    ClientPorts, Directory, DirectoryError, End, Server, ServerConfig, ServerError, Stopper, memory_limit,
 };
 use iosdb_store::{Limits, Store};
 use std::{
@@ -41,7 +38,7 @@ pub fn init(global: &Global, arguments: &MemberArguments) -> Result<Exit, Failur
     let data = data(arguments, id);
     let (config, listen) = (global.config.as_deref(), Listen::default());
     let command = ServeCommand { id, config, data: &data, listen: &listen, log: None };
-    let formatted = write_for_owner(&data, || server::format(&data, id, &file.configuration));
+    let formatted = write_for_owner(&data, || iosdb_server::format(&data, id, &file.configuration));
     formatted.map_err(|error| start_error(error, &file, &command))?;
     notice(format_args!("formatted {} for member {id} of a cluster of {}", data.display(), file.members.len()));
     address_checks::warn_of_other_machine(&file, id);
@@ -50,7 +47,7 @@ pub fn init(global: &Global, arguments: &MemberArguments) -> Result<Exit, Failur
 
 /// Runs a command that writes into a data directory once. If root does that for another user, says who has the files.
 pub fn write_for_owner(data: &Path, write: impl FnOnce() -> Result<(), ServerError>) -> Result<(), ServerError> {
-    if let Some(owner) = server::write_for_owner(data, write)? {
+    if let Some(owner) = iosdb_server::write_for_owner(data, write)? {
         notice(format_args!("the files in {} belong to {owner}, like the directory around them", data.display()));
     }
     Ok(())
@@ -86,9 +83,9 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, Failure> {
             Some(running) => {
                 let roster = member::roster_to_join(running, id, global.timeout)?;
                 file.add_members(id, &roster);
-                server::format_to_join(&data, id, &file.configuration, &roster)
+                iosdb_server::format_to_join(&data, id, &file.configuration, &roster)
             }
-            None => server::format(&data, id, &file.configuration),
+            None => iosdb_server::format(&data, id, &file.configuration),
         };
         formatted.map_err(|error| start_error(error, &file, &command))?;
         if serve.init && global.config.is_none() {

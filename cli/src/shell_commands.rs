@@ -1,6 +1,6 @@
 //! Parts of the shell commands that messages print, ready to be pasted.
 
-use iosdb_server::directory::Owner;
+use iosdb_server::Owner;
 use std::{
     env,
     path::{Path, absolute},

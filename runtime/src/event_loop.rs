@@ -35,10 +35,8 @@ use iosdb_core::{
     wire::Encoder,
 };
 use iosdb_net::{
+    LogLimiter, ReadBuffer, Timer,
     clock::{Clock, unix_ns, until},
-    log_limiter::LogLimiter,
-    read_buffer::ReadBuffer,
-    timer::Timer,
 };
 use mio::{Events, Poll};
 use std::{
@@ -55,12 +53,12 @@ use std::{
 const WAKES_PER_TURN: usize = 64;
 /// Bytes of answers after which the loop stops feeding the node and sends them, to find out which clients read slowly.
 /// Short requests may have long answers, and one read may bring many such requests.
-const ANSWERS_PER_TURN: usize = 1 << 20;
+const RESPONSE_BYTES_PER_TURN: usize = 1 << 20;
 /// With answers for more connections than this, disk operations are submitted first: sending takes about as long as a
 /// sync.
 const DISK_FIRST_ABOVE: usize = 64;
 /// How long the loop goes on after the node has stopped, to send its last answers.
-const LINGER: Span = Span::millis(500);
+const SHUTDOWN_TIMEOUT: Span = Span::millis(500);
 /// Maximum number of readiness events taken from one poll.
 const EVENTS: usize = 1024;
 
@@ -117,9 +115,9 @@ struct LoopState {
     /// When the node began to compute the outputs in `out`.
     begun: Time,
     unsendable: LogLimiter,
-    /// The node was told to stop.
+    /// The node has got `Input::Shutdown`.
     stopping: bool,
-    /// The node was told that its disk refuses writes.
+    /// The node knows that its disk refuses writes.
     blocked: bool,
 }
 
@@ -169,7 +167,7 @@ impl<S: Service> EventLoop<S> {
             match self.perform() {
                 None => {}
                 Some(End::Stopped) => {
-                    self.send_last_answers(&mut events);
+                    self.send_last_responses(&mut events);
                     return End::Stopped;
                 }
                 Some(end) => return end,
@@ -263,9 +261,9 @@ impl<S: Service> EventLoop<S> {
         *begun = self.clock.now();
         let (mut seen, mut answers) = (out.len(), 0);
         let mut is_enough = |out: &[Output]| {
-            answers += out[seen..].iter().map(answer_length).sum::<usize>();
+            answers += out[seen..].iter().map(response_length).sum::<usize>();
             seen = out.len();
-            answers >= ANSWERS_PER_TURN
+            answers >= RESPONSE_BYTES_PER_TURN
         };
         while let Some(input) = inputs.pop_front() {
             self.node.step(self.clock.tick(), input, out);
@@ -342,7 +340,7 @@ impl<S: Service> EventLoop<S> {
     fn queue_outputs(&mut self, now: Time) -> Option<End> {
         self.complete_replies(now);
         let LoopState { inputs, out, operations, encoder, begun, unsendable, .. } = &mut self.state;
-        let mut has_other_members = false;
+        let mut members_changed = false;
         for output in out.drain(..) {
             self.host_info.elections.observe(now, &output);
             match output {
@@ -359,7 +357,7 @@ impl<S: Service> EventLoop<S> {
                 Output::Disk { op, action } => operations.push((op, action)),
                 Output::Note(note) => {
                     self.note_log.record(now, &note, self.node.votes());
-                    has_other_members |= matches!(note, Note::Entered { .. } | Note::Installed { .. });
+                    members_changed |= matches!(note, Note::Entered { .. } | Note::Installed { .. });
                     match note {
                         Note::Slow { .. } => self.slow.log_requests(*begun, now, &note),
                         Note::Opened { .. } | Note::Entered { .. } => {
@@ -373,7 +371,7 @@ impl<S: Service> EventLoop<S> {
             }
         }
         self.slow.log_step(*begun, now);
-        if has_other_members {
+        if members_changed {
             self.follow_members();
         }
         None
@@ -397,10 +395,10 @@ impl<S: Service> EventLoop<S> {
         self.state.out = out;
     }
 
-    /// Sends the last answers, for at most [`LINGER`].
-    fn send_last_answers(&mut self, events: &mut Events) {
+    /// Sends the last answers, for at most [`SHUTDOWN_TIMEOUT`].
+    fn send_last_responses(&mut self, events: &mut Events) {
         let now = self.clock.now();
-        let deadline = now + LINGER;
+        let deadline = now + SHUTDOWN_TIMEOUT;
         let mut ignored = VecDeque::new();
         self.publish_status(now);
         self.clients.stop(now);
@@ -419,7 +417,7 @@ impl<S: Service> EventLoop<S> {
 }
 
 /// Length in bytes of the service's reply if `output` is an answer to a client, else zero.
-fn answer_length(output: &Output) -> usize {
+fn response_length(output: &Output) -> usize {
     match output {
         Output::Reply { response: ClientResponse::Read { payload, .. }, .. }
         | Output::Reply { response: ClientResponse::Written { payload, .. }, .. } => payload.len(),

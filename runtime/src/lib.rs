@@ -1,27 +1,50 @@
-//! Drivers that run the core on real sockets, disks and clocks.
+//! Runs a member of an Ios cluster on real sockets, disks and clocks.
 //!
-//! No protocol decision is made here. A [`server::Server`] feeds events to a [`Node`](iosdb_core::Node) and performs its
-//! outputs. The simulator does not run this crate,
-//! so it is kept as small as possible.
+//! ```no_run
+//! # use iosdb_server::{ClientPorts, Server, ServerConfig, ServerError};
+//! # fn run(config: ServerConfig) -> Result<(), ServerError> {
+//! // One address serves the native protocol, gRPC and HTTP.
+//! let clients = ClientPorts { client: "127.0.0.1:8080".to_owned(), ..ClientPorts::default() };
+//! let config = ServerConfig { clients, ..config };
+//! // Only once, to bootstrap a new cluster.
+//! iosdb_server::format(&config.data, config.node, &config.configuration)?;
+//! let server = Server::start(config, iosdb_store::Store::default())?;
+//! server.stopper().stop();
+//! let end = server.join().expect("the member does not panic");
+//! # Ok(())
+//! # }
+//! ```
+//! A [`Server`] has one thread, whose [event loop](event_loop) feeds a [`Node`](iosdb_core::Node) and performs its
+//! outputs on the [disk], on the [links] to peers, and on the [client side](clients). This crate makes no decision of
+//! the protocol. The simulator does not run it, so it is kept small.
 
-pub mod server;
-mod event_loop;
 mod clients;
+pub mod conditions;
+mod directory;
+mod disk;
+mod event_loop;
+mod host_info;
 mod http;
 mod links;
+mod metrics;
+mod notes;
 mod open_files;
 mod opening;
 mod seam;
-mod source;
-pub mod disk;
-pub mod directory;
-mod metrics;
-mod notes;
+mod server;
 mod slow;
-pub mod host_info;
-pub mod conditions;
+mod source;
 
+pub use clients::ClientLimits;
+pub use directory::{Directory, DirectoryError, Owner};
+pub use disk::{Files, Persistence};
 pub use event_loop::End;
+pub use host_info::memory_limit;
+pub use open_files::raise_file_limit;
+pub use server::{
+    ClientPorts, Server, ServerConfig, ServerError, Stopper, answer_probes_during, clock_warning, format,
+    format_to_join, restore, seal, write_for_owner,
+};
 
 /// The version of this build.
 const VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -6,7 +6,7 @@ use iosdb_core::{
     interface::Note,
     time::{Span, Time},
 };
-use iosdb_net::log_limiter::LogLimiter;
+use iosdb_net::LogLimiter;
 use std::{collections::BTreeMap, sync::atomic::Ordering};
 
 /// Lines of one kind that are logged without rate limit: an election or a start brings a few at once.

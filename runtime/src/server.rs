@@ -1,9 +1,7 @@
 //! A server: one node on a thread of this process, started from a configuration and a data directory.
 
-pub use crate::{clients::ClientLimits, open_files::raise_file_limit};
-
 use crate::{
-    clients::Clients,
+    clients::{ClientLimits, Clients},
     directory::{Directory, DirectoryError, Owner},
     disk::{Disk, Files, Persistence},
     event_loop::{End, EventLoop, Resources},

@@ -16,7 +16,7 @@ use iosdb_core::{
     interface::Note,
     time::{Span, Time},
 };
-use iosdb_net::log_limiter::LogLimiter;
+use iosdb_net::LogLimiter;
 
 /// Logs slow requests, rate-limited.
 pub(crate) struct SlowLog {

@@ -12,10 +12,7 @@ use iosdb_core::{
     time::Span,
 };
 use iosdb_net::random;
-use iosdb_server::{
-    disk::Persistence,
-    server::{self, ClientLimits, ClientPorts, Server, ServerConfig},
-};
+use iosdb_server::{ClientLimits, ClientPorts, Persistence, Server, ServerConfig};
 use iosdb_store::{Keys, Operation, Reply, Store, request::encode};
 use std::{collections::BTreeMap, net::SocketAddr};
 
@@ -55,7 +52,7 @@ impl Alone {
             data: root.path().join("n0"),
             persistence: Persistence::None,
         };
-        server::format(&config.data, node, &config.configuration).unwrap();
+        iosdb_server::format(&config.data, node, &config.configuration).unwrap();
         let server = Server::start(config, Store::default()).unwrap();
         Self { server: Some(server), address: clients.to_string(), _root: root }
     }

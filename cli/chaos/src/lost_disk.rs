@@ -12,7 +12,7 @@ use iosdb_core::{
     time::Span,
 };
 use iosdb_harness::Member;
-use iosdb_server::directory::Directory;
+use iosdb_server::Directory;
 use std::fs;
 
 /// Shortest and longest time without the member. For one heartbeat after a disk has left, the others refuse a new one.

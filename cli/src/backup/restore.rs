@@ -15,10 +15,7 @@ use crate::{
 };
 use iosdb_core::backup::{Origin, RestoredLeases};
 use iosdb_net::clock::unix_ns;
-use iosdb_server::{
-    directory::DirectoryError,
-    server::{self, ServerError},
-};
+use iosdb_server::{DirectoryError, ServerError};
 use iosdb_store::files::backup::utc;
 
 pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, Failure> {
@@ -34,7 +31,8 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, Failure> {
     let Contents { keys, leases, leased_keys } = Contents::of(&state);
     let choice = if arguments.drop_leases { RestoredLeases::Drop } else { RestoredLeases::Keep };
     let mut origin = Origin::Empty;
-    let write = || server::restore(&data, id, &config.configuration, state, choice).map(|restored| origin = restored);
+    let write =
+        || iosdb_server::restore(&data, id, &config.configuration, state, choice).map(|restored| origin = restored);
     write_for_owner(&data, write).map_err(|error| match error {
         ServerError::Directory(DirectoryError::Formatted(path)) => {
             let path = path.display();
@@ -58,7 +56,7 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, Failure> {
         notice(format_args!("{leases} leases with {leased_keys} keys {fate}"));
     }
     let now = utc(unix_ns());
-    if let Some(warning) = server::clock_warning(origin) {
+    if let Some(warning) = iosdb_server::clock_warning(origin) {
         notice(format_args!("warning: {warning}"));
     } else if now < head.time {
         notice(format_args!(

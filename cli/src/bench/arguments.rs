@@ -3,7 +3,7 @@
 use crate::options::{count_of, seconds, size, span_or_zero};
 use clap::{Args, Subcommand};
 use iosdb_core::time::Span;
-use iosdb_server::disk::Persistence;
+use iosdb_server::Persistence;
 use std::path::PathBuf;
 
 #[derive(Subcommand, Clone, Debug)]

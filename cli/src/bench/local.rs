@@ -3,7 +3,7 @@
 use crate::{children::program::own_path, exit::Failure, options::Global, temp_dir, temporary::Temporary};
 use iosdb_core::time::Span;
 use iosdb_harness::{Addresses, LocalCluster};
-use iosdb_server::disk::Persistence;
+use iosdb_server::Persistence;
 use std::{fs, path::Path};
 
 const BOOTSTRAP_TIMEOUT: Span = Span::secs(30);

@@ -37,7 +37,7 @@ use csv::CsvFiles;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use iosdb_core::{client::ClientOptions, time::Span};
 use iosdb_harness::Addresses;
-use iosdb_server::disk::Persistence;
+use iosdb_server::Persistence;
 use load::Plan;
 use local::TempDir;
 use measurement::Measurement;

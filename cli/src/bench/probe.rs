@@ -18,7 +18,7 @@ use iosdb_core::{
 };
 use iosdb_harness::Addresses;
 use iosdb_net::clock::Clock;
-use iosdb_server::disk::{Files, Persistence};
+use iosdb_server::{Files, Persistence};
 use iosdb_store::{Operation, request::encode};
 use std::path::Path;
 

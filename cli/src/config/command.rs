@@ -8,7 +8,7 @@ use crate::{
 };
 use clap::{Args, Subcommand, ValueEnum};
 use iosdb_core::options::Thrifty;
-use iosdb_server::disk::Persistence;
+use iosdb_server::Persistence;
 use serde_json::{Value, json};
 use std::{
     fs::File,

@@ -31,7 +31,7 @@ use iosdb_core::{
 };
 use iosdb_gateway::Version;
 use iosdb_net::tls::TlsFiles;
-use iosdb_server::{disk::Persistence, server::ClientLimits};
+use iosdb_server::{ClientLimits, Persistence};
 use members::{addresses, check_listen};
 use settings::Draft;
 use std::path::Path;

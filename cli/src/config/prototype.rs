@@ -25,7 +25,7 @@ use super::{
     values::quoted,
 };
 use crate::shell_commands;
-use iosdb_server::disk::Persistence;
+use iosdb_server::Persistence;
 use std::path::Path;
 
 /// Sections that identify a file of the prototype. `unsafe` is missing because `ios.toml` has it too.

@@ -13,7 +13,7 @@ use iosdb_core::{
     membership::Setting as Change,
     options::{self, Seal},
 };
-use iosdb_server::disk::Persistence;
+use iosdb_server::Persistence;
 use std::path::PathBuf;
 use toml::de::DeValue;
 

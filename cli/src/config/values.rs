@@ -1,7 +1,7 @@
 //! The types of settings: which values each accepts, and how it is written in TOML.
 
 use iosdb_core::{configuration::Lease, ids::NodeId, options::Thrifty, time::Span, units};
-use iosdb_server::disk::Persistence;
+use iosdb_server::Persistence;
 use std::{fmt::Display, ops::RangeBounds, path::PathBuf, str::FromStr};
 use toml::de::DeValue;
 

@@ -8,7 +8,7 @@ use crate::{
 };
 use iosdb_client::driver::ask_status;
 use iosdb_core::{OpenError, interface::Fault, journal::JournalError, message::LinkRefusal, time::Span};
-use iosdb_server::{directory::DirectoryError, server::ServerError};
+use iosdb_server::{DirectoryError, ServerError};
 
 /// Longest wait for each other member, to find one that runs.
 const ASK_WITHIN: Span = Span::millis(250);

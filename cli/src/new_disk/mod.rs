@@ -28,10 +28,7 @@ use iosdb_core::{
     time::Span,
 };
 use iosdb_net::clock::Clock;
-use iosdb_server::{
-    directory::Directory,
-    server::{self, ServerConfig, ServerError},
-};
+use iosdb_server::{Directory, ServerConfig, ServerError};
 use silence::{Observation, Silence};
 use std::{
     path::{Path, PathBuf},
@@ -84,7 +81,7 @@ pub fn await_cluster(
         }
         Ok(None)
     };
-    if is_blank()? { server::answer_probes_during(config, wait).map_err(Failure::server)? } else { Ok(None) }
+    if is_blank()? { iosdb_server::answer_probes_during(config, wait).map_err(Failure::server)? } else { Ok(None) }
 }
 
 /// A disk that has joined and has not voted yet.

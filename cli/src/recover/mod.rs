@@ -24,12 +24,11 @@ use iosdb_core::{
     journal::{Identity, JournalError},
     recover::{Recovery, Remains, identity_in},
 };
-use iosdb_server::{
-    directory::Directory,
-    server::{self, ServerError},
+use iosdb_server::{Directory, ServerError};
+use iosdb_store::{
+    Store,
+    files::backup::{Head, utc},
 };
-use iosdb_store::Store;
-use iosdb_store::files::backup::{Head, utc};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 
@@ -63,7 +62,7 @@ fn seal(global: &Global, path: &Path) -> Result<Exit, Failure> {
         );
         return Err(Failure::new(Exit::NotDone, message));
     }
-    write_for_owner(path, || server::seal(path)).map_err(Failure::server)?;
+    write_for_owner(path, || iosdb_server::seal(path)).map_err(Failure::server)?;
     match is_json(global) {
         true => line(json!({ "id": node.0, "sealed": true }))?,
         false => line(format_args!("{node} is sealed: it never votes again"))?,

@@ -6,7 +6,7 @@ use crate::fixture::{
     shell,
 };
 use iosdb_core::message::Role;
-use iosdb_server::directory::Directory;
+use iosdb_server::Directory;
 use std::fs;
 
 /// Stops a follower and deletes its data. Returns it and the leader.

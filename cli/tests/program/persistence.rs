@@ -7,7 +7,7 @@ use iosdb_core::{
     service::Access,
     time::Span,
 };
-use iosdb_server::disk::Persistence;
+use iosdb_server::Persistence;
 use iosdb_store::{Operation, request::encode};
 use std::fs;
 

@@ -3,7 +3,7 @@
 use crate::{
     browsers::Names,
     http1, http2,
-    transport::{Closed, Event, Protocol, REQUEST_WITHIN},
+    transport::{Closed, Event, Protocol, RECEIVE_TIMEOUT},
 };
 use bytes::BytesMut;
 use iosdb_core::{caller::Caller, time::Time};
@@ -115,7 +115,7 @@ impl Connection {
     pub fn deadline(&self) -> Option<Time> {
         match &self.protocol {
             Some(protocol) => protocol.deadline(),
-            None => self.since.map(|since| since + REQUEST_WITHIN),
+            None => self.since.map(|since| since + RECEIVE_TIMEOUT),
         }
     }
 }

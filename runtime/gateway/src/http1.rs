@@ -8,7 +8,7 @@ use crate::{
     error::{self, Error},
     exchange::{BODY_MAX, Exchange, refusal},
     shared_replies::SharedReplies,
-    transport::{Closed, Event, INPUT_MAX, Pipe, Protocol, REQUEST_WITHIN},
+    transport::{Closed, Event, INPUT_MAX, Pipe, Protocol, RECEIVE_TIMEOUT},
 };
 use bytes::Bytes;
 use http::{
@@ -36,7 +36,7 @@ use std::{
 
 const HEAD_MAX: usize = 16 << 10;
 /// Longest pause between two requests.
-const IDLE_MAX: Span = Span::secs(60);
+const IDLE_TIMEOUT: Span = Span::secs(60);
 
 /// The request that is being served, and its response.
 #[derive(Default)]
@@ -220,8 +220,8 @@ impl Protocol for Connection {
 
     fn deadline(&self) -> Option<Time> {
         match self.stage {
-            Stage::Receiving => Some(self.since + REQUEST_WITHIN),
-            Stage::Idle => Some(self.since + IDLE_MAX),
+            Stage::Receiving => Some(self.since + RECEIVE_TIMEOUT),
+            Stage::Idle => Some(self.since + IDLE_TIMEOUT),
             Stage::Serving => None,
         }
     }

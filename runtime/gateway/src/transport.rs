@@ -27,7 +27,7 @@ pub(crate) const OUTPUT_MAX: usize = 256 << 10;
 /// The buffer of a longer output is freed once that is sent, because the connection may never need it again.
 const OUTPUT_KEPT: usize = 32 << 10;
 /// How long a client may take for its handshake or for one request.
-pub(crate) const REQUEST_WITHIN: Span = Span::secs(10);
+pub(crate) const RECEIVE_TIMEOUT: Span = Span::secs(10);
 
 /// Something that a client has done.
 #[derive(Debug)]

@@ -26,25 +26,25 @@ pub mod clock;
     not(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64"))),
     path = "no_io_uring.rs"
 )]
-pub mod io_uring;
+mod io_uring;
 mod listener;
-pub mod log_limiter;
+mod log_limiter;
 pub mod names;
-pub mod pipe;
-pub mod read_buffer;
-pub mod slab;
-pub mod stream;
-pub mod timer;
+mod pipe;
+mod read_buffer;
+mod slab;
+mod stream;
+mod timer;
 #[cfg_attr(not(feature = "tls"), path = "no_tls.rs")]
 pub mod tls;
 
 pub use io_uring::{BATCH_MAX, BATCH_MIN, BatchRead, IoBatch};
 pub use listener::{BoundSocket, ListenError, Listener};
 pub use log_limiter::LogLimiter;
-pub use pipe::{Broken, Pipe};
+pub use pipe::{Pipe, PipeError};
 pub use read_buffer::ReadBuffer;
 pub use slab::{Slab, list_once};
-pub use stream::{Lost, PROGRESS_EVERY, Stream};
+pub use stream::{PROGRESS_EVERY, Stream, StreamError};
 pub use timer::Timer;
 
 use std::{

@@ -47,26 +47,26 @@ pub struct Pipe {
 
 /// Why a connection can no longer be used.
 #[derive(Debug)]
-pub enum Broken {
+pub enum PipeError {
     /// The other end closed it.
     Closed,
     /// A system call failed.
-    Error(io::Error),
+    Io(io::Error),
     /// The other end has violated TLS. The send queue has an alert for it.
     Tls(String),
 }
 
-impl fmt::Display for Broken {
+impl fmt::Display for PipeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Broken::Closed => f.write_str("closed by the other end"),
-            Broken::Error(error) => error.fmt(f),
-            Broken::Tls(why) => f.write_str(why),
+            PipeError::Closed => f.write_str("closed by the other end"),
+            PipeError::Io(error) => error.fmt(f),
+            PipeError::Tls(why) => f.write_str(why),
         }
     }
 }
 
-impl std::error::Error for Broken {}
+impl std::error::Error for PipeError {}
 
 impl Pipe {
     /// Takes a connection that is established, or being established.
@@ -114,8 +114,8 @@ impl Pipe {
     }
 
     /// Turns on TCP keepalive: after `silence` without data the system probes the other end every second. The
-    /// connection breaks after five unanswered probes, or after the time set by [`Pipe::give_up_after`].
-    pub fn watch(&self, silence: Duration) -> io::Result<()> {
+    /// connection breaks after five unanswered probes, or after the time set by [`Pipe::set_timeout`].
+    pub fn keep_alive(&self, silence: Duration) -> io::Result<()> {
         sockopt::set_socket_keepalive(&self.socket, true)?;
         sockopt::set_tcp_keepidle(&self.socket, silence)?;
         sockopt::set_tcp_keepintvl(&self.socket, Duration::from_secs(1))?;
@@ -124,7 +124,7 @@ impl Pipe {
 
     /// Sets `TCP_USER_TIMEOUT`: the connection breaks if the other end acknowledges neither data nor keepalive probes
     /// for this long. Does nothing on systems other than Linux.
-    pub fn give_up_after(&self, silence: Duration) -> io::Result<()> {
+    pub fn set_timeout(&self, silence: Duration) -> io::Result<()> {
         #[cfg(target_os = "linux")]
         sockopt::set_tcp_user_timeout(&self.socket, silence.as_millis() as u32)?;
         #[cfg(not(target_os = "linux"))]
@@ -155,7 +155,7 @@ impl Pipe {
     }
 
     /// Reads once into `scratch`. Returns the number of bytes, or `None` if no data is available.
-    fn read(&mut self, scratch: &mut [u8]) -> Result<Option<usize>, Broken> {
+    fn read(&mut self, scratch: &mut [u8]) -> Result<Option<usize>, PipeError> {
         while self.readable {
             let result = self.socket.read(scratch);
             if let Some(read) = self.has_read(result, scratch.len())? {
@@ -166,9 +166,9 @@ impl Pipe {
     }
 
     /// Updates the state after a read into a buffer of `room` bytes.
-    fn has_read(&mut self, result: io::Result<usize>, room: usize) -> Result<Option<usize>, Broken> {
+    fn has_read(&mut self, result: io::Result<usize>, room: usize) -> Result<Option<usize>, PipeError> {
         match result {
-            Ok(0) => return Err(Broken::Closed),
+            Ok(0) => return Err(PipeError::Closed),
             Ok(read) => {
                 // New data, or the end of the stream, will cause another event.
                 self.readable = self.ended || read == room;
@@ -176,7 +176,7 @@ impl Pipe {
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => self.readable = false,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) => return Err(Broken::Error(error)),
+            Err(error) => return Err(PipeError::Io(error)),
         }
         Ok(None)
     }
@@ -188,7 +188,7 @@ impl Pipe {
 
     /// Passes available data to `each`, until about `share` bytes are read, and subtracts those from it. First comes
     /// what an io_uring batch has read `ahead`; the rest is read through `scratch`.
-    pub fn read_share<E: From<Broken>>(
+    pub fn read_share<E: From<PipeError>>(
         &mut self,
         ahead: Option<BatchRead<'_>>,
         share: &mut usize,
@@ -213,7 +213,7 @@ impl Pipe {
 
     /// Passes the plain text of received bytes to `each`.
     #[inline]
-    fn deliver<E: From<Broken>>(
+    fn deliver<E: From<PipeError>>(
         &mut self,
         bytes: &[u8],
         each: &mut impl FnMut(&[u8]) -> Result<(), E>,
@@ -226,7 +226,7 @@ impl Pipe {
             }
         });
         self.queue_encrypted();
-        result.and(decrypted.map_err(|why| Broken::Tls(why).into()))
+        result.and(decrypted.map_err(|why| PipeError::Tls(why).into()))
     }
 
     /// Moves the output of TLS to the send queue.
@@ -283,7 +283,7 @@ impl Pipe {
     }
 
     /// Sends as much as the system takes. `ahead` is the result of a batched write of the front piece.
-    pub fn flush(&mut self, ahead: Option<io::Result<usize>>) -> Result<(), Broken> {
+    pub fn flush(&mut self, ahead: Option<io::Result<usize>>) -> Result<(), PipeError> {
         if let Some(result) = ahead {
             self.has_written(result)?;
         }
@@ -296,13 +296,13 @@ impl Pipe {
     }
 
     /// Updates the state after a write.
-    fn has_written(&mut self, result: io::Result<usize>) -> Result<(), Broken> {
+    fn has_written(&mut self, result: io::Result<usize>) -> Result<(), PipeError> {
         match result {
-            Ok(0) => return Err(Broken::Closed),
+            Ok(0) => return Err(PipeError::Closed),
             Ok(written) => self.sent(written),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => self.writable = false,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) => return Err(Broken::Error(error)),
+            Err(error) => return Err(PipeError::Io(error)),
         }
         Ok(())
     }

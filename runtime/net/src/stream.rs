@@ -2,7 +2,7 @@
 
 use crate::{
     io_uring::BatchRead,
-    pipe::{Broken, Pipe},
+    pipe::{Pipe, PipeError},
     read_buffer::ReadBuffer,
 };
 use iosdb_core::{
@@ -24,31 +24,31 @@ pub struct Stream<M> {
 
 /// Why a connection can no longer be used.
 #[derive(Debug)]
-pub enum Lost {
+pub enum StreamError {
     /// The TCP connection has ended or failed.
-    Broken(Broken),
+    Pipe(PipeError),
     /// The other end sent an invalid frame.
     Frame(FrameError),
 }
 
-impl fmt::Display for Lost {
+impl fmt::Display for StreamError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Lost::Broken(broken) => broken.fmt(f),
-            Lost::Frame(error) => error.fmt(f),
+            StreamError::Pipe(error) => error.fmt(f),
+            StreamError::Frame(error) => error.fmt(f),
         }
     }
 }
 
-impl From<Broken> for Lost {
-    fn from(broken: Broken) -> Self {
-        Lost::Broken(broken)
+impl From<PipeError> for StreamError {
+    fn from(error: PipeError) -> Self {
+        StreamError::Pipe(error)
     }
 }
 
-impl From<FrameError> for Lost {
+impl From<FrameError> for StreamError {
     fn from(error: FrameError) -> Self {
-        Lost::Frame(error)
+        StreamError::Frame(error)
     }
 }
 
@@ -93,7 +93,7 @@ impl<M: Framed> Stream<M> {
         ahead: Option<BatchRead<'_>>,
         read_buffer: &mut ReadBuffer,
         mut each: impl FnMut(M),
-    ) -> Result<(), Lost> {
+    ) -> Result<(), StreamError> {
         let Self { pipe, reader } = self;
         pipe.read_share(ahead, &mut { usize::MAX }, &mut read_buffer.scratch, |mut bytes| {
             while let Some(message) = reader.read(&mut bytes, &mut read_buffer.payloads)? {
@@ -108,7 +108,7 @@ impl<M: Framed> Stream<M> {
     }
 
     /// Sends as much as the system takes. `ahead` is the result of a batched write.
-    pub fn flush(&mut self, ahead: Option<io::Result<usize>>) -> Result<(), Lost> {
+    pub fn flush(&mut self, ahead: Option<io::Result<usize>>) -> Result<(), StreamError> {
         Ok(self.pipe.flush(ahead)?)
     }
 }

@@ -3,7 +3,7 @@
 use super::native::Native;
 use iosdb_core::{caller::Caller, time::Time, wire::MAGIC};
 use iosdb_gateway::Scope;
-use iosdb_net::{Broken, NATIVE_ALPN, Pipe};
+use iosdb_net::{NATIVE_ALPN, Pipe, PipeError};
 use std::{net::SocketAddr, os::fd::BorrowedFd};
 
 /// Backpressure begins above this many bytes of unsent responses: the client's requests are not read.
@@ -69,14 +69,14 @@ impl Connection {
 
     /// Chooses the protocol once the first byte has arrived, and returns the bytes read so far. One byte is enough:
     /// every native frame begins with [`MAGIC`], which is not ASCII, and every HTTP request begins with ASCII.
-    pub(super) fn detect_protocol(&mut self) -> Result<Option<Vec<u8>>, Broken> {
+    pub(super) fn detect_protocol(&mut self) -> Result<Option<Vec<u8>>, PipeError> {
         let first = match &mut self.protocol {
             Protocol::Unknown(first) if !first.is_empty() => std::mem::take(first),
             _ => return Ok(None),
         };
         let tls = self.pipe.tls();
         if let Some(user) = tls.as_ref().and_then(|tls| tls.identity()) {
-            let invalid = |error| Broken::Tls(format!("the common name in its certificate is no user: {error}"));
+            let invalid = |error| PipeError::Tls(format!("the common name in its certificate is no user: {error}"));
             self.caller = self.caller.with_user(&user).map_err(invalid)?;
         }
         let is_native = tls.and_then(|tls| tls.alpn()).map_or(first[0] == MAGIC, |alpn| alpn == NATIVE_ALPN);

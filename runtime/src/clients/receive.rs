@@ -9,7 +9,7 @@ use super::{
 use crate::source::Source;
 use iosdb_core::{caller::Caller, ids::ConnectionId, interface::Input, time::Time};
 use iosdb_gateway::Gateway;
-use iosdb_net::{BATCH_MAX, Broken, Lost, ReadBuffer};
+use iosdb_net::{BATCH_MAX, PipeError, ReadBuffer, StreamError};
 use mio::Registry;
 use std::collections::VecDeque;
 
@@ -97,7 +97,7 @@ impl Clients {
         let was_identified = connection.is_identified() && !is_promoted;
         match self.read_socket(now, id, index, share, inputs) {
             Ok(()) => {}
-            Err(Lost::Broken(Broken::Tls(why))) => {
+            Err(StreamError::Pipe(PipeError::Tls(why))) => {
                 self.report_handshake(now, id);
                 self.close_gracefully(now, id, &why, inputs);
             }
@@ -130,7 +130,7 @@ impl Clients {
         index: usize,
         share: &mut usize,
         inputs: &mut VecDeque<Input>,
-    ) -> Result<(), Lost> {
+    ) -> Result<(), StreamError> {
         let Self { table, gateway, io_batch, read_buffer: ReadBuffer { scratch, payloads }, .. } = self;
         let connection = table.get_mut(id).expect("the caller has it");
         let admission = match (self.is_open, connection.is_surplus) {
@@ -145,7 +145,7 @@ impl Clients {
                 Protocol::Unknown(first) => first.extend_from_slice(bytes),
                 Protocol::Closing { .. } => {}
             }
-            Ok::<(), Lost>(())
+            Ok::<(), StreamError>(())
         };
         let Connection { pipe, protocol, caller, active_at, .. } = connection;
         // While output waits, only sending counts as progress. Otherwise a client that never reads could stay for ever.
@@ -168,12 +168,12 @@ impl Clients {
         }
         match (result, &connection.protocol) {
             // An HTTP client may close its direction and still wait for the response.
-            (Err(Lost::Broken(Broken::Closed)), Protocol::Http { .. } | Protocol::Closing { .. }) => {
+            (Err(StreamError::Pipe(PipeError::Closed)), Protocol::Http { .. } | Protocol::Closing { .. }) => {
                 connection.is_at_eof = true;
                 gateway.end_of_input(id);
                 Ok(())
             }
-            (Err(Lost::Broken(Broken::Tls(_))), Protocol::Closing { .. }) => Ok(()),
+            (Err(StreamError::Pipe(PipeError::Tls(_))), Protocol::Closing { .. }) => Ok(()),
             (result, _) => result,
         }
     }

@@ -248,10 +248,10 @@ impl Table {
         match self.get(id) {
             Some(Connection { pipe, protocol: Protocol::Native(_), .. }) => {
                 // The intervals differ, so that clients which connected together are not probed at the same time.
-                pipe.watch(Duration::from_secs(60 + id.0 % 50))?;
-                pipe.give_up_after(TCP_TIMEOUT)
+                pipe.keep_alive(Duration::from_secs(60 + id.0 % 50))?;
+                pipe.set_timeout(TCP_TIMEOUT)
             }
-            Some(connection) => connection.pipe.watch(HTTP_KEEPALIVE),
+            Some(connection) => connection.pipe.keep_alive(HTTP_KEEPALIVE),
             None => Ok(()),
         }
     }

@@ -7,14 +7,18 @@ mod monitor;
 
 pub(crate) use monitor::Monitor;
 
-use crate::disk::{SLOW_SYNC, STALL_TIMEOUT};
 use iosdb_core::{
     ids::NodeId,
     message::{Certificate, Filled, Host, Report, Role, Status, Storage},
+    time::Span,
 };
 
 /// Entries by which a member may lag: the widest window.
 pub const LAG_MAX: u64 = 4096;
+/// A disk slows all clients down if one of a hundred syncs takes longer.
+pub(crate) const SLOW_SYNC: Span = Span::millis(25);
+/// A disk without progress for this long has stalled.
+pub(crate) const STALL_TIMEOUT: Span = Span::secs(10);
 /// A warning begins above this part of a limit.
 const WARN_PERCENT: u64 = 80;
 /// Unplanned elections in ten minutes. A healthy cluster has one only after a failure.

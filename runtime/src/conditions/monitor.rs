@@ -6,7 +6,7 @@ use iosdb_core::{
     message::{Refusals, Report},
     time::{Span, Time},
 };
-use iosdb_net::log_limiter::LogLimiter;
+use iosdb_net::LogLimiter;
 use std::collections::VecDeque;
 
 const CHECK_INTERVAL: Span = Span::secs(1);

@@ -6,7 +6,7 @@ use iosdb_core::{
     message::Storage,
     time::{Span, Time},
 };
-use iosdb_net::log_limiter::LogLimiter;
+use iosdb_net::LogLimiter;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{

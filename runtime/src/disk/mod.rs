@@ -21,8 +21,9 @@ mod watch;
 
 pub use files::Files;
 pub use persistence::Persistence;
-pub use sync_times::{SLOW_SYNC, SyncTimes};
+pub(crate) use sync_times::SyncTimes;
 
+use crate::conditions::STALL_TIMEOUT;
 use crate::{
     directory::Directory,
     metrics::{Gauge, Histogram, Registry, seconds},
@@ -48,8 +49,6 @@ use std::{
 };
 use watch::{Watch, has_stalled};
 
-/// A disk without progress for this long has stalled.
-pub(crate) const STALL_TIMEOUT: Span = Span::secs(10);
 /// Pause before a refused operation is repeated.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -61,7 +60,7 @@ type Done = (OpId, DiskResult, Option<Span>);
 ///
 /// The queues need no bound: the journal has at most one group commit, one change of identity, one segment in
 /// preparation, one block of a snapshot, one removal and a few reads under way.
-pub struct Disk {
+pub(crate) struct Disk {
     journal: Worker,
     other: Worker,
     done: Receiver<Done>,

@@ -1,5 +1,6 @@
 //! The 99th percentile of the duration of recent group commits.
 
+use crate::conditions::SLOW_SYNC;
 use iosdb_core::time::{Span, Time};
 
 /// Upper bounds of the buckets, in microseconds. Longer durations are counted after the last bucket.
@@ -9,8 +10,6 @@ pub(super) const BOUNDS_US: [u64; 14] =
 /// Group commits per window. [`SyncTimes::p99`] covers the last one to two windows.
 const WINDOW: u64 = 2048;
 
-/// A disk slows all clients down if one of a hundred syncs takes longer.
-pub const SLOW_SYNC: Span = Span::millis(25);
 /// How long slow group commits count for the percentile, if no further one follows.
 const SLOW_FOR: Span = Span::secs(300);
 

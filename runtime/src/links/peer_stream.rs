@@ -8,7 +8,7 @@ use iosdb_core::{
     time::Time,
     wire::{ECHO, Encoded, Encoder, FrameError, LinkReader, Outbox, Received},
 };
-use iosdb_net::{pipe::Pipe, read_buffer::ReadBuffer, stream::Lost};
+use iosdb_net::{Pipe, ReadBuffer, StreamError};
 use std::sync::Arc;
 
 /// Maximum bytes that wait for the socket. Bulk data takes at most one window of them.
@@ -83,7 +83,7 @@ impl PeerStream {
         mut identified: bool,
         buffer: &mut ReadBuffer,
         arrivals: &mut Vec<Arrival>,
-    ) -> Result<(), Lost> {
+    ) -> Result<(), StreamError> {
         let Self { pipe, reader, outbox } = self;
         let (mut echoes, mut is_reported) = (0, false);
         let read = pipe.read_share(None, &mut { usize::MAX }, &mut buffer.scratch, |mut bytes| {
@@ -94,7 +94,7 @@ impl PeerStream {
                         arrivals.push(Arrival::Message(message));
                         false
                     }
-                    _ if !identified => return Err(Lost::Frame(FrameError::Piece)),
+                    _ if !identified => return Err(StreamError::Frame(FrameError::Piece)),
                     Received::Piece { wants_echo, has_backlog } => {
                         echoes += usize::from(wants_echo);
                         if has_backlog {

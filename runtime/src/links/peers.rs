@@ -20,8 +20,10 @@ use super::{
     peer_stream::{Arrival, PeerStream},
     reachability::Reachability,
 };
-use crate::metrics::{self, Counter};
-use crate::source::Source;
+use crate::{
+    metrics::{self, Counter},
+    source::Source,
+};
 use bytes::Bytes;
 use iosdb_core::{
     ids::{NodeId, NodeSet},
@@ -32,13 +34,8 @@ use iosdb_core::{
     wire::{FrameError, Kind},
 };
 use iosdb_net::{
-    Listener, Pipe,
-    io_uring::IoBatch,
-    log_limiter::LogLimiter,
+    IoBatch, Listener, LogLimiter, Pipe, ReadBuffer, Slab, StreamError, list_once,
     names::{Address, Resolver},
-    read_buffer::ReadBuffer,
-    slab::{Slab, list_once},
-    stream::Lost,
 };
 use mio::{Registry, Waker, event::Event, net::TcpStream};
 use std::{
@@ -53,18 +50,18 @@ use std::{
 /// at once, so a flood of other connections cannot keep them out.
 pub(super) const UNIDENTIFIED_MAX: usize = 64;
 /// Maximum number of links to peers that are no members. Any stranger may claim to be a learner.
-const OUTSIDERS_MAX: usize = 8;
+const NON_MEMBERS_MAX: usize = 8;
 /// A connection without a Hello is closed after this time.
-const IDENTIFY_WITHIN: Span = Span::secs(5);
+const HELLO_TIMEOUT: Span = Span::secs(5);
 /// Keepalive probes begin after this much silence, which is normal between followers.
-const SILENT_AFTER: Duration = Duration::from_secs(2);
+const KEEPALIVE_AFTER: Duration = Duration::from_secs(2);
 /// A peer that acknowledges nothing for this long is considered dead.
-const DEAD_AFTER: Duration = Duration::from_secs(5);
+const TCP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time limit of one attempt to connect.
-const DIAL_WITHIN: Span = Span::secs(2);
-/// The first pause between attempts to connect. Pauses double up to [`PAUSE_MAX`].
-const PAUSE_MIN: Span = Span::millis(20);
-const PAUSE_MAX: Span = Span::millis(1000);
+const CONNECT_TIMEOUT: Span = Span::secs(2);
+/// The first pause between attempts to connect. Pauses double up to [`BACKOFF_MAX`].
+const BACKOFF_MIN: Span = Span::millis(20);
+const BACKOFF_MAX: Span = Span::millis(1000);
 
 pub(crate) struct Peers {
     me: NodeId,
@@ -178,10 +175,10 @@ impl Peers {
             }
             let addresses: Vec<Address> = texts.into_iter().map(|text| Address::from(text.as_str())).collect();
             if !addresses.is_empty() {
-                let first_at = if peer < self.me { Time::ZERO } else { now + PAUSE_MAX };
+                let first_at = if peer < self.me { Time::ZERO } else { now + BACKOFF_MAX };
                 let (tried, next_at) = before.remove(&peer).map_or((None, Some(first_at)), |it| (it.tried, it.next_at));
                 let next_at = next_at.filter(|_| !is_up);
-                self.dials.insert(peer, Dial { addresses, tried, attempts: 0, pause: PAUSE_MIN, next_at });
+                self.dials.insert(peer, Dial { addresses, tried, attempts: 0, pause: BACKOFF_MIN, next_at });
             }
         }
         if !votes {
@@ -330,7 +327,7 @@ impl Peers {
                 let (_, oldest) = unidentified.into_iter().min().expect("there are some");
                 self.close(now, oldest, "it sent no Hello, and too many others connected", inputs);
             }
-            let stage = Stage::Unidentified { until: now + IDENTIFY_WITHIN };
+            let stage = Stage::Unidentified { until: now + HELLO_TIMEOUT };
             if let Err(error) = self.adopt(pipe, stage, registry)
                 && let Some(suppressed) = self.setup_failures.record(now)
             {
@@ -385,7 +382,7 @@ impl Peers {
         let address = addresses[dial.attempts.saturating_sub(1) / dial.addresses.len() % addresses.len()];
         dial.tried = Some(address);
         let begun = TcpStream::connect(address);
-        let until = now + DIAL_WITHIN;
+        let until = now + CONNECT_TIMEOUT;
         self.due = self.due.min(until);
         if let Err(error) =
             begun.and_then(|socket| self.adopt(Pipe::new(socket), Stage::Dialling { peer, until }, registry))
@@ -409,9 +406,9 @@ impl Peers {
 
     fn retry(&mut self, now: Time, peer: NodeId) {
         if let Some(dial) = self.dials.get_mut(&peer) {
-            let at = now + if peer < self.me { dial.pause } else { PAUSE_MAX };
+            let at = now + if peer < self.me { dial.pause } else { BACKOFF_MAX };
             dial.next_at = Some(at);
-            dial.pause = dial.pause.times(2).min(PAUSE_MAX);
+            dial.pause = dial.pause.times(2).min(BACKOFF_MAX);
             self.due = self.due.min(at);
         }
     }
@@ -454,7 +451,7 @@ impl Peers {
         let mut received = std::mem::take(&mut self.received);
         let socket = self.sockets.get_mut(number).expect("the caller has it");
         let read = socket.stream.read(now, matches!(socket.stage, Stage::Up { .. }), read_buffer, &mut received);
-        if matches!(read, Err(Lost::Frame(FrameError::WrongKind { actual: Kind::Request, .. }))) {
+        if matches!(read, Err(StreamError::Frame(FrameError::WrongKind { actual: Kind::Request, .. }))) {
             socket.stream.reject_client();
         }
         if socket.stream.pipe.is_readable() {
@@ -480,7 +477,7 @@ impl Peers {
             (Stage::Up { peer }, Some(node)) if node == peer => peer,
             (Stage::Up { peer }, Some(node)) => return Err(format!("{node} answers at the address of {peer}")),
             (_, Some(node)) if !self.has_room_for(node) => {
-                return Err(format!("it claims to be {node}, and {OUTSIDERS_MAX} other learners are connected"));
+                return Err(format!("it claims to be {node}, and {NON_MEMBERS_MAX} other learners are connected"));
             }
             (_, Some(node)) if node != self.me => {
                 self.link_up(now, number, node, inputs);
@@ -493,7 +490,7 @@ impl Peers {
             self.reachability.reached(now, from);
         }
         if let Some(dial) = self.dials.get_mut(&from) {
-            dial.pause = PAUSE_MIN;
+            dial.pause = BACKOFF_MIN;
         }
         inputs.push_back(match arrival {
             Arrival::Message(message) => Input::Peer { from, message },
@@ -503,8 +500,8 @@ impl Peers {
     }
 
     fn has_room_for(&self, peer: NodeId) -> bool {
-        let is_outsider = |peer: &NodeId| !self.dials.contains_key(peer);
-        !is_outsider(&peer) || self.up.keys().filter(|up| **up != peer && is_outsider(up)).count() < OUTSIDERS_MAX
+        let is_non_member = |peer: &NodeId| !self.dials.contains_key(peer);
+        !is_non_member(&peer) || self.up.keys().filter(|up| **up != peer && is_non_member(up)).count() < NON_MEMBERS_MAX
     }
 
     fn link_up(&mut self, now: Time, number: u64, peer: NodeId, inputs: &mut VecDeque<Input>) {
@@ -513,7 +510,7 @@ impl Peers {
         }
         let socket = self.sockets.get_mut(number).expect("it just spoke");
         let pipe = &socket.stream.pipe;
-        if let Err(error) = pipe.watch(SILENT_AFTER).and_then(|()| pipe.give_up_after(DEAD_AFTER))
+        if let Err(error) = pipe.keep_alive(KEEPALIVE_AFTER).and_then(|()| pipe.set_timeout(TCP_TIMEOUT))
             && let Some(suppressed) = self.setup_failures.record(now)
         {
             tracing::warn!(%peer, %error, suppressed, "cannot set the timeouts of a link");

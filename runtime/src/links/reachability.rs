@@ -8,7 +8,7 @@ use iosdb_core::{
     ids::{NodeId, NodeSet},
     time::{Span, Time},
 };
-use iosdb_net::log_limiter::LogLimiter;
+use iosdb_net::LogLimiter;
 use std::collections::BTreeMap;
 
 /// How long a member may be away before that is logged.

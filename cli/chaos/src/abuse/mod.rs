@@ -27,10 +27,7 @@ use iosdb::{
 use iosdb_client::driver::{ask_status, find_cluster};
 use iosdb_core::{service::Access, time::Span};
 use iosdb_harness::Addresses;
-use iosdb_server::{
-    disk::Persistence,
-    server::{ClientLimits, raise_file_limit},
-};
+use iosdb_server::{ClientLimits, Persistence, raise_file_limit};
 use iosdb_store::{Operation, request::encode};
 use serde_json::{Value, json};
 use std::{net::SocketAddr, path::PathBuf};

@@ -45,15 +45,11 @@ use iosdb_core::{
     wire::Encoder,
 };
 use iosdb_net::{
+    BATCH_MAX, BATCH_MIN, IoBatch, PROGRESS_EVERY, PipeError, ReadBuffer, Slab, Stream, StreamError, Timer,
     clock::Clock,
-    io_uring::{BATCH_MAX, BATCH_MIN, IoBatch},
+    list_once,
     names::{Address, Resolver},
-    pipe::Broken,
     random,
-    read_buffer::ReadBuffer,
-    slab::{Slab, list_once},
-    stream::{Lost, PROGRESS_EVERY, Stream},
-    timer::Timer,
 };
 use mio::{Events, Interest, Poll, Token, Waker, net::TcpStream};
 use routes::Routes;
@@ -587,7 +583,7 @@ impl Driver {
             match connection.stream.establish() {
                 Ok(true) => {
                     let pipe = connection.stream.pipe();
-                    if let Err(error) = pipe.watch(SILENT_AFTER).and_then(|()| pipe.give_up_after(DEAD_AFTER)) {
+                    if let Err(error) = pipe.keep_alive(SILENT_AFTER).and_then(|()| pipe.set_timeout(DEAD_AFTER)) {
                         return self.try_elsewhere(number, error);
                     }
                     connection.established = true;
@@ -639,7 +635,7 @@ impl Driver {
                 let connection = self.connections.get_mut(number).expect("it is there");
                 (connection.stream, connection.others) = (stream, others);
             }
-            Err(_) => self.lose(number, &Lost::Broken(Broken::Error(error))),
+            Err(_) => self.lose(number, &StreamError::Pipe(PipeError::Io(error))),
         }
     }
 
@@ -659,7 +655,7 @@ impl Driver {
         self.unsent = unsent;
     }
 
-    fn lose(&mut self, number: u64, lost: &Lost) {
+    fn lose(&mut self, number: u64, lost: &StreamError) {
         let Some(connection) = self.connections.remove(number) else { return };
         tracing::debug!(address = connection.address, %lost, "disconnected");
         for (lane, endpoint) in connection.lanes {
@@ -667,8 +663,8 @@ impl Driver {
             self.inputs.push(lane, ClientInput::Disconnected { endpoint });
         }
         let error = match lost {
-            Lost::Frame(error) => unreadable(*error).to_string(),
-            Lost::Broken(broken) => broken.to_string(),
+            StreamError::Frame(error) => unreadable(*error).to_string(),
+            StreamError::Pipe(error) => error.to_string(),
         };
         self.connection_errors.insert(connection.address, error);
     }

@@ -1,7 +1,7 @@
 //! One connection of a [`Driver`](super::Driver), and the lanes that share it.
 
 use iosdb_core::{client::EndpointId, message::ClientResponse, time::Time};
-use iosdb_net::stream::Stream;
+use iosdb_net::Stream;
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,

@@ -7,8 +7,8 @@
 //! A message is sent only as far as the client's flow control allows, and the rest waits here. `h2` in turn writes
 //! only while little data waits for the socket, and until then it gets no more.
 //!
-//! A connection where nothing moves is closed after [`IDLE_MAX`], unless only this member is to blame: a watch may wait
-//! for events for ever, but a client that neither takes its replies nor completes its requests may not.
+//! A connection where nothing moves is closed after [`IDLE_TIMEOUT`], unless only this member is to blame: a watch may
+//! wait for events for ever, but a client that neither takes its replies nor completes its requests may not.
 
 mod call;
 mod plain;
@@ -19,7 +19,7 @@ use crate::{
     error::Error,
     json,
     shared_replies::SharedReplies,
-    transport::{Closed, Event, Pipe, Protocol, REQUEST_WITHIN},
+    transport::{Closed, Event, Pipe, Protocol, RECEIVE_TIMEOUT},
 };
 use bytes::Bytes;
 use h2::{
@@ -42,13 +42,13 @@ const HEADERS_MAX: u32 = 16 << 10;
 const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = 8 << 20;
 /// How long a connection may have no call, or only calls that wait for the client.
-const IDLE_MAX: Span = Span::secs(300);
+const IDLE_TIMEOUT: Span = Span::secs(300);
 /// Requests of one connection that the driver answers at the same time. Further ones wait, so that one connection
 /// cannot make it render thousands of pages at once, or read thousands of values that the client does not take.
 const DRIVER_REQUESTS_MAX: usize = 32;
 
 enum Stage {
-    Greeting(Handshake<Pipe, Bytes>),
+    Handshake(Handshake<Pipe, Bytes>),
     Open(server::Connection<Pipe, Bytes>),
 }
 
@@ -75,14 +75,14 @@ pub(crate) struct Connection {
 impl Connection {
     pub fn new(since: Time, names: Rc<Names>) -> Self {
         let pipe = Pipe::default();
-        let greeting = server::Builder::new()
+        let handshake = server::Builder::new()
             .max_concurrent_streams(STREAMS_MAX)
             .max_pending_accept_reset_streams(STREAMS_MAX as usize)
             .max_header_list_size(HEADERS_MAX)
             .initial_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
             .handshake(pipe.clone());
-        let stage = Stage::Greeting(greeting);
+        let stage = Stage::Handshake(handshake);
         let filter = authority::Filter::default();
         Self {
             since,
@@ -186,9 +186,9 @@ impl Protocol for Connection {
 
     fn deadline(&self) -> Option<Time> {
         match (&self.stage, self.retired_at) {
-            (Stage::Greeting(_), _) => Some(self.since + REQUEST_WITHIN),
-            (Stage::Open(_), Some(retired_at)) => Some(retired_at + REQUEST_WITHIN),
-            (Stage::Open(_), None) => self.is_idle.then_some(self.moved_at + IDLE_MAX),
+            (Stage::Handshake(_), _) => Some(self.since + RECEIVE_TIMEOUT),
+            (Stage::Open(_), Some(retired_at)) => Some(retired_at + RECEIVE_TIMEOUT),
+            (Stage::Open(_), None) => self.is_idle.then_some(self.moved_at + IDLE_TIMEOUT),
         }
     }
 
@@ -248,8 +248,8 @@ impl Protocol for Connection {
 
     fn advance(&mut self, now: Time, events: &mut Vec<Event>) -> Result<(), Closed> {
         let context = &mut Context::from_waker(Waker::noop());
-        if let Stage::Greeting(greeting) = &mut self.stage {
-            match Pin::new(greeting).poll(context) {
+        if let Stage::Handshake(handshake) = &mut self.stage {
+            match Pin::new(handshake).poll(context) {
                 Poll::Ready(connection) => self.stage = Stage::Open(connection.map_err(|error| error.to_string())?),
                 Poll::Pending => return Ok(()),
             }

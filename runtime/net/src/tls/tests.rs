@@ -104,7 +104,7 @@ fn pipes_speak_tls_as_client_and_as_server() {
         assert!(!events.is_empty(), "nothing moves");
         events.iter().for_each(|event| pipes[event.token().0].ready(event));
         for (pipe, received) in pipes.iter_mut().zip(&mut received) {
-            let take = |bytes: &[u8]| received.write_all(bytes).map_err(crate::Broken::Error);
+            let take = |bytes: &[u8]| received.write_all(bytes).map_err(crate::PipeError::Io);
             pipe.read_share(None, &mut { usize::MAX }, &mut [0; 4096], take).unwrap();
             pipe.flush(None).unwrap();
         }

@@ -13,7 +13,7 @@ use iosdb_core::{
     time::{Span, Time},
     wire::{Encoder, Framed, Piece},
 };
-use iosdb_net::{Broken, Listener, read_buffer::ReadBuffer};
+use iosdb_net::{Listener, PipeError, ReadBuffer};
 use mio::{Events, Poll, Waker};
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -56,7 +56,7 @@ fn the_system_closes_connections_that_acknowledge_nothing() {
     let mut poll = Poll::new().unwrap();
     let mut pipe = listener.accept(Time(1)).remove(0).0;
     pipe.register(poll.registry(), Source::Peer(0).token()).unwrap();
-    pipe.give_up_after(Duration::from_secs(1)).unwrap();
+    pipe.set_timeout(Duration::from_secs(1)).unwrap();
     pipe.push_chunks(&[Bytes::from(vec![0; 15 << 20])]);
     let mut events = Events::with_capacity(1);
     let end = (0..POLLS_MAX).find_map(|_| {
@@ -64,7 +64,7 @@ fn the_system_closes_connections_that_acknowledge_nothing() {
         events.iter().for_each(|event| pipe.ready(event));
         pipe.flush(None).err()
     });
-    assert!(matches!(&end, Some(Broken::Error(error)) if error.kind() == io::ErrorKind::TimedOut), "{end:?}");
+    assert!(matches!(&end, Some(PipeError::Io(error)) if error.kind() == io::ErrorKind::TimedOut), "{end:?}");
 }
 
 struct PeerSide {
