@@ -1,6 +1,6 @@
 //! Each rule fires on a tree made up to break it, and only there.
 
-use crate::{faults, pages, rules, tree::Tree};
+use crate::{circles, faults, pages, rules, tree::Tree};
 
 const CORE: &str =
     "[package]\nname = \"iosdb-core\"\n[dependencies]\nbytes.workspace = true\n[lints]\nworkspace = true\n";
@@ -19,10 +19,11 @@ fn tidy() -> Tree {
             "core/src/replica/mod.rs",
             "//! The protocol, which a [`Service`] is not part of.\n// fn f<S: Service>() {}\n",
         ),
+        ("core/src/replica/send.rs", "//! Sends the messages.\nuse crate::wire::encode;\n"),
         ("clippy.toml", ""),
         (
             "ARCHITECTURE.md",
-            "```\nios-core ->\nsim      -> iosdb-core\n```\nSee `core/src/lib.rs`, `core/` and `scenarios/*.ios`.\n\n\
+            "```\niosdb-core ->\nsim      -> iosdb-core\n```\nSee `core/src/lib.rs`, `core/` and `scenarios/*.ios`.\n\n\
              ## Recipes\n| to add | go to |\n| - | - |\n| a crate | `core/src/lib.rs`: `extern crate` |\n",
         ),
         ("README.md", "```sh\ncargo test --workspace\n```\n"),
@@ -81,7 +82,7 @@ fn every_rule_fires() {
     let terse = "/// Its id.\n\n".repeat(rules::TERSE_MAX + 1);
     let endless = "word ".repeat(2000);
     let recipe = "## Recipes\n| an item | `core/src/lib.rs`: `extern crate`, `mod gone` |\n";
-    let cases: [(rules::Rule, &str, &str, &str); 39] = [
+    let cases: [(rules::Rule, &str, &str, &str); 40] = [
         (rules::headers, "sim/src/a.rs", "use b;\n//! Late.\n", "opens without"),
         (rules::headers, "sim/src/a.rs", "// A comment.\n", "opens without"),
         (rules::terse_comments, "sim/src/a.rs", &terse, "a.rs: \"Its id.\""),
@@ -117,6 +118,7 @@ fn every_rule_fires() {
         (pages::recipes, "ARCHITECTURE.md", &format!("\n{recipe}"), "`mod gone` in core/src/lib.rs"),
         (pages::recipes, "ARCHITECTURE.md", "\n## Prose\n", "lacks the section"),
         (pages::short_pages, "README.md", &endless, "README.md: 10000 bytes, more than 8192"),
+        (circles::import_circles, "core/src/wire.rs", "use crate::replica::Replica;\n", "replica -> wire -> replica"),
         (rules::scenarios, "scenarios/a.ios", "# It fails.\nexpect violation agreement\n", "`expect ok`"),
         (faults::prototype_faults, faults::PAGE, &renumbered, "has not one row for each"),
         (faults::prototype_faults, faults::PAGE, &gone, "fault 1 names scenarios/gone.ios"),

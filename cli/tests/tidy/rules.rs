@@ -1,6 +1,7 @@
 //! The rules for code. Each returns one sentence for each violation.
 
 use crate::{
+    circles::import_circles,
     faults::prototype_faults,
     pages::{named_files, recipes, short_pages},
     tree::Tree,
@@ -10,7 +11,7 @@ use std::collections::BTreeSet;
 /// A rule returns a sentence for each violation.
 pub type Rule = fn(&Tree) -> Vec<String>;
 
-pub const ALL: [Rule; 17] = [
+pub const ALL: [Rule; 18] = [
     headers,
     terse_comments,
     leftovers,
@@ -22,6 +23,7 @@ pub const ALL: [Rule; 17] = [
     linter_files,
     manifests,
     arrows,
+    import_circles,
     named_files,
     recipes,
     short_pages,

@@ -1,0 +1,114 @@
+//! The rule that the top modules of a crate do not import each other in a circle.
+
+use crate::tree::Tree;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+/// For each top module, the others that it uses.
+type Imports<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
+
+/// Without a circle, a reader can understand the modules of a crate one after the other. Tests do not count.
+pub fn import_circles(tree: &Tree) -> Vec<String> {
+    let mut problems = Vec::new();
+    for (root, text) in tree.ending("/src/lib.rs").chain(tree.ending("/src/main.rs")) {
+        let source = &root[..=root.rfind('/').expect("it is in a folder")];
+        let imports = imports(tree, source, text);
+        let circles = imports.keys().filter_map(|module| shortest_circle(&imports, module));
+        // Of all modules that reach each other, the first one always passes this filter.
+        let circles = circles.filter(|circle| circle.iter().min() == circle.first());
+        problems.extend(circles.map(|circle| format!("{source}: import circle {}", circle.join(" -> "))));
+    }
+    problems
+}
+
+fn imports<'a>(tree: &'a Tree, source: &str, root: &'a str) -> Imports<'a> {
+    let top_module = |file: &'a str| file.split(['/', '.']).next().expect("a split has a first part");
+    let files = tree.ending(".rs").filter_map(|(path, text)| Some((path.strip_prefix(source)?, text)));
+    let is_module = |file: &str| !file.contains("tests") && !["lib.rs", "main.rs"].contains(&file);
+    let files: Vec<(&str, &str)> = files.filter(|(file, _)| is_module(file)).collect();
+    // Names at the root: what it re-exports, and the top modules themselves.
+    let mut owners = BTreeMap::new();
+    for statement in tokens(root).split(|token| *token == ";") {
+        let Some(position) = statement.iter().position(|token| *token == "use") else { continue };
+        let mut words = statement[position + 1..].iter().copied().filter(|word| is_word(word) && *word != "crate");
+        let module = words.next().unwrap_or_default();
+        owners.extend(words.map(|name| (name, module)));
+    }
+    let mut imports: Imports = files.iter().map(|(file, _)| (top_module(file), BTreeSet::new())).collect();
+    owners.extend(imports.keys().map(|module| (*module, *module)));
+    for (file, text) in files {
+        let depth = file.matches('/').count() + usize::from(!file.ends_with("/mod.rs"));
+        let used = names_from_root(&tokens(text), depth).into_iter().filter_map(|name| owners.get(name).copied());
+        imports.entry(top_module(file)).or_default().extend(used.filter(|used| *used != top_module(file)));
+    }
+    imports
+}
+
+fn is_word(token: &str) -> bool {
+    token.starts_with(|letter: char| letter.is_alphanumeric() || letter == '_')
+}
+
+/// The words and single punctuation marks of a file, without comment lines and the tests at its end.
+fn tokens(text: &str) -> Vec<&str> {
+    let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+    let mut tokens = Vec::new();
+    for line in code.lines().filter(|line| !line.trim_start().starts_with("//")) {
+        let mut start = 0;
+        for (position, mark) in line.match_indices(|letter: char| !letter.is_alphanumeric() && letter != '_') {
+            tokens.extend([&line[start..position], mark]);
+            start = position + mark.len();
+        }
+        tokens.push(&line[start..]);
+    }
+    tokens.retain(|token| !token.trim().is_empty());
+    tokens
+}
+
+/// The first names of all paths that begin at the crate's root, in a module that is `depth` levels below it.
+fn names_from_root<'a>(tokens: &[&'a str], depth: usize) -> Vec<&'a str> {
+    let prefixes = [vec!["crate", ":", ":"], ["super", ":", ":"].repeat(depth)];
+    let mut names = Vec::new();
+    for start in 0..tokens.len() {
+        let Some(path) = prefixes.iter().find_map(|prefix| tokens[start..].strip_prefix(&prefix[..])) else { continue };
+        let (mut level, mut is_first) = (0, true);
+        for token in path {
+            match *token {
+                "{" => level += 1,
+                "}" => level -= 1,
+                name if is_first => names.push(name),
+                _ => {}
+            }
+            if level == 0 {
+                break;
+            }
+            is_first = level == 1 && ["{", ","].contains(token);
+        }
+    }
+    names
+}
+
+/// The modules from `start` back to `start`, if there is such a way.
+fn shortest_circle<'a>(imports: &Imports<'a>, start: &'a str) -> Option<Vec<&'a str>> {
+    let (mut paths, mut seen) = (VecDeque::from([vec![start]]), BTreeSet::new());
+    while let Some(path) = paths.pop_front() {
+        for next in imports.get(path[path.len() - 1]).into_iter().flatten().filter(|next| seen.insert(**next)) {
+            let longer = [&path[..], &[*next]].concat();
+            if *next == start {
+                return Some(longer);
+            }
+            paths.push_back(longer);
+        }
+    }
+    None
+}
+
+#[test]
+fn circles_are_found_through_groups_parents_and_exports() {
+    let tree = Tree::made_up(&[
+        ("x/src/lib.rs", "mod a;\nmod b;\nmod c;\npub use a::{A, inner::Inner};\n"),
+        ("x/src/a.rs", "use crate::{d::{c, e}, b::B};\n// crate::c\n#[cfg(test)]\nmod tests { use crate::c; }\n"),
+        ("x/src/b/deep.rs", "use super::a;\nfn f() { super::super::c::f() }\n"),
+        ("x/src/c/mod.rs", "use super::Inner;\n"),
+        ("x/src/c/tests.rs", "use crate::b;\n"),
+    ]);
+    assert_eq!(import_circles(&tree), ["x/src/: import circle a -> b -> c -> a"]);
+}
