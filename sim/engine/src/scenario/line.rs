@@ -14,35 +14,11 @@ pub(crate) fn operation(rest: &mut Words<'_>) -> Result<Operation, String> {
         () if rest.take("stale") => ReadMode::Stale,
         () => ReadMode::Leader,
     };
-    let mut verbs = vec![verb(rest)?];
+    let mut verbs = vec![Verb::parse(rest)?];
     while rest.take(";") {
-        verbs.push(verb(rest)?);
+        verbs.push(Verb::parse(rest)?);
     }
     Ok(Operation { mode, verbs })
-}
-
-fn verb(rest: &mut Words<'_>) -> Result<Verb, String> {
-    let name = rest.next("a verb")?;
-    let mut bytes = |what| rest.word(what).map(|word| word.bytes.clone());
-    Ok(match name {
-        "get" => Verb::Get(bytes("a key")?),
-        "put" => Verb::Put(bytes("a key")?, bytes("a value")?),
-        "delete" => Verb::Delete(bytes("a key")?),
-        "exists" => Verb::Exists(bytes("a key")?),
-        "count" => Verb::Count,
-        "absent" => Verb::Absent(bytes("a key")?, bytes("a value")?),
-        "list" | "keys" => {
-            let prefix = bytes("a prefix")?;
-            let limit = Value::read(rest.next("the largest number of keys")?)?;
-            let from = rest.word("the first key")?.bytes.clone();
-            Verb::List { prefix, limit, from, keys_only: name == "keys" }
-        }
-        "cas" => Verb::Cas(bytes("a key")?, bytes("the expected value")?, bytes("the new value")?),
-        other => {
-            let known = ["get", "put", "delete", "exists", "count", "list", "keys", "absent", "cas"];
-            return Err(unknown("verb", other, known));
-        }
-    })
 }
 
 /// Parses the rest of a `set` line.

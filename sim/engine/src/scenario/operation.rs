@@ -1,10 +1,16 @@
 //! Client operations: written by hand, or generated as a workload.
 
-use super::fields::Percent;
+use super::{
+    fields::{Percent, Value},
+    parse::{Words, unknown},
+    words::word_of,
+};
 use crate::choice::{Chooser, Stream};
 use bytes::Bytes;
+use iosdb_checker::history;
 use iosdb_core::{message::ReadMode, time::Span};
 use iosdb_store::{Keys, Watch};
+use std::fmt;
 
 /// One request of a client: a single verb, or several that take effect atomically (`a ; b`). A read may begin with its
 /// mode (`stale get k`, `participant count`).
@@ -66,6 +72,67 @@ impl Verb {
         match self {
             Verb::Put(key, _) | Verb::Delete(key) | Verb::Absent(key, _) | Verb::Cas(key, ..) => Some(key),
             Verb::Get(_) | Verb::Exists(_) | Verb::Count | Verb::List { .. } => None,
+        }
+    }
+
+    pub(super) fn parse(rest: &mut Words<'_>) -> Result<Verb, String> {
+        let name = rest.next("a verb")?;
+        let mut bytes = |what| rest.word(what).map(|word| word.bytes.clone());
+        Ok(match name {
+            "get" => Verb::Get(bytes("a key")?),
+            "put" => Verb::Put(bytes("a key")?, bytes("a value")?),
+            "delete" => Verb::Delete(bytes("a key")?),
+            "exists" => Verb::Exists(bytes("a key")?),
+            "count" => Verb::Count,
+            "absent" => Verb::Absent(bytes("a key")?, bytes("a value")?),
+            "list" | "keys" => {
+                let prefix = bytes("a prefix")?;
+                let limit = Value::read(rest.next("the largest number of keys")?)?;
+                let from = rest.word("the first key")?.bytes.clone();
+                Verb::List { prefix, limit, from, keys_only: name == "keys" }
+            }
+            "cas" => Verb::Cas(bytes("a key")?, bytes("the expected value")?, bytes("the new value")?),
+            other => {
+                let known = ["get", "put", "delete", "exists", "count", "list", "keys", "absent", "cas"];
+                return Err(unknown("verb", other, known));
+            }
+        })
+    }
+
+    /// The form in which the checker knows it.
+    pub(crate) fn to_history(&self) -> history::Verb {
+        let data = |bytes: &Vec<u8>| history::Data::from(bytes.as_slice());
+        match self {
+            Verb::Get(key) => history::Verb::Get { key: data(key) },
+            Verb::Put(key, value) => history::Verb::Put { key: data(key), value: data(value) },
+            Verb::Delete(key) => history::Verb::Delete { key: data(key) },
+            Verb::Exists(key) => history::Verb::Exists { key: data(key) },
+            Verb::Count => history::Verb::Count,
+            Verb::List { prefix, limit, from, keys_only } => {
+                history::Verb::List { prefix: data(prefix), limit: *limit, from: data(from), keys_only: *keys_only }
+            }
+            Verb::Absent(key, value) => history::Verb::Cas { key: data(key), expected: None, value: data(value) },
+            Verb::Cas(key, expected, value) => {
+                history::Verb::Cas { key: data(key), expected: Some(data(expected)), value: data(value) }
+            }
+        }
+    }
+}
+
+impl fmt::Display for Verb {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Verb::Get(key) => write!(f, "get {}", word_of(key)),
+            Verb::Put(key, value) => write!(f, "put {} {}", word_of(key), word_of(value)),
+            Verb::Delete(key) => write!(f, "delete {}", word_of(key)),
+            Verb::Exists(key) => write!(f, "exists {}", word_of(key)),
+            Verb::Count => f.write_str("count"),
+            Verb::List { prefix, limit, from, keys_only } => {
+                let name = if *keys_only { "keys" } else { "list" };
+                write!(f, "{name} {} {limit} {}", word_of(prefix), word_of(from))
+            }
+            Verb::Absent(key, value) => write!(f, "absent {} {}", word_of(key), word_of(value)),
+            Verb::Cas(key, old, new) => write!(f, "cas {} {} {}", word_of(key), word_of(old), word_of(new)),
         }
     }
 }

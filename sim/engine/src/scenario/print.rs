@@ -2,10 +2,9 @@
 
 use super::{
     Condition, Delivery, End, Expect, FORMAT, Line, Liveness, Operation, Order, Override, Scenario, SyncEffect,
-    Trigger, Verb, Who,
+    Trigger, Who,
     event::{EventKind, MessageKind},
     fields::Record,
-    words::word_of,
 };
 use iosdb_core::{ids::NodeId, message::ReadMode, time::Span};
 use std::fmt;
@@ -164,24 +163,6 @@ impl fmt::Display for Operation {
             write!(f, "{}{verb}", if position == 0 { "" } else { " ; " })?;
         }
         Ok(())
-    }
-}
-
-impl fmt::Display for Verb {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Verb::Get(key) => write!(f, "get {}", word_of(key)),
-            Verb::Put(key, value) => write!(f, "put {} {}", word_of(key), word_of(value)),
-            Verb::Delete(key) => write!(f, "delete {}", word_of(key)),
-            Verb::Exists(key) => write!(f, "exists {}", word_of(key)),
-            Verb::Count => f.write_str("count"),
-            Verb::List { prefix, limit, from, keys_only } => {
-                let name = if *keys_only { "keys" } else { "list" };
-                write!(f, "{name} {} {limit} {}", word_of(prefix), word_of(from))
-            }
-            Verb::Absent(key, value) => write!(f, "absent {} {}", word_of(key), word_of(value)),
-            Verb::Cas(key, old, new) => write!(f, "cas {} {} {}", word_of(key), word_of(old), word_of(new)),
-        }
     }
 }
 

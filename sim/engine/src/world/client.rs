@@ -131,22 +131,7 @@ pub fn encode(operation: &Operation) -> Bytes {
 
 /// Converts an operation to the form used in the history.
 pub fn asked(operation: &Operation) -> Vec<history::Verb> {
-    let data = |bytes: &Vec<u8>| history::Data::from(bytes.as_slice());
-    let verbs = operation.verbs.iter().map(|verb| match verb {
-        Verb::Get(key) => history::Verb::Get { key: data(key) },
-        Verb::Put(key, value) => history::Verb::Put { key: data(key), value: data(value) },
-        Verb::Delete(key) => history::Verb::Delete { key: data(key) },
-        Verb::Exists(key) => history::Verb::Exists { key: data(key) },
-        Verb::Count => history::Verb::Count,
-        Verb::List { prefix, limit, from, keys_only } => {
-            history::Verb::List { prefix: data(prefix), limit: *limit, from: data(from), keys_only: *keys_only }
-        }
-        Verb::Absent(key, value) => history::Verb::Cas { key: data(key), expected: None, value: data(value) },
-        Verb::Cas(key, expected, value) => {
-            history::Verb::Cas { key: data(key), expected: Some(data(expected)), value: data(value) }
-        }
-    });
-    verbs.collect()
+    operation.verbs.iter().map(Verb::to_history).collect()
 }
 
 /// Converts the outcome of a request to the form used in the history. Returns `None` if the reply cannot be decoded.
