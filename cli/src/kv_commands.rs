@@ -25,10 +25,9 @@ use iosdb_core::{
     time::Span,
 };
 use iosdb_store as store;
-use iosdb_store::files::export::insert_bytes;
 use iosdb_store::{
-    Attach, BadRequest, Brief, Keys, Limits, Marks, Operation, Outcome, Pair, Part, Put, Range, Reply, Transaction,
-    request::{check, encode},
+    Attach, BadRequest, Brief, Keys, Limits, Metadata, Operation, OperationReply, Pair, Part, Put, Range, Reply,
+    Transaction, check, encode, files::export::insert_bytes,
 };
 use serde_json::{Map, Value, json};
 use std::{
@@ -224,7 +223,7 @@ struct Printed {
 /// The answer to a command about one key, or about their number.
 enum Found<'a> {
     Value(Option<Pair<'a>>),
-    Exists(Option<Marks>),
+    Exists(Option<Metadata>),
     Count(u64),
     Written,
     Deleted(bool),
@@ -236,7 +235,7 @@ enum Found<'a> {
     Done,
     Swapped,
     /// A compare-and-set wrote nothing. The key as it is, if it exists.
-    NotSwapped(Option<Marks>),
+    NotSwapped(Option<Metadata>),
 }
 
 fn print(command: &KvCommand, answer: &Answer, form: Form) -> Result<Printed, Failure> {
@@ -258,20 +257,20 @@ fn print(command: &KvCommand, answer: &Answer, form: Form) -> Result<Printed, Fa
     Ok(Printed { text, notice, exit })
 }
 
-fn found<'a>(command: &KvCommand, outcome: &Outcome<'a>) -> Option<Found<'a>> {
-    let marks = |found: &store::Found<'_>| found.first().map(|pair| pair.marks);
+fn found<'a>(command: &KvCommand, outcome: &OperationReply<'a>) -> Option<Found<'a>> {
+    let metadata = |found: &store::Found<'_>| found.first().map(|pair| pair.metadata);
     Some(match (command, outcome) {
-        (KvCommand::Get { .. }, Outcome::Found(found)) => Found::Value(found.first()),
-        (KvCommand::Exists { .. }, Outcome::Found(found)) => Found::Exists(marks(found)),
-        (KvCommand::Count { .. }, Outcome::Found(found)) => Found::Count(found.count),
-        (KvCommand::Put { .. }, Outcome::Written { .. }) => Found::Written,
-        (KvCommand::Put { .. }, Outcome::Named(key)) => Found::Named(key),
-        (KvCommand::Incr { .. }, Outcome::Number(number)) => Found::Number(*number),
-        (KvCommand::Compact { .. }, Outcome::Done) => Found::Done,
-        (KvCommand::Delete(_), Outcome::Deleted(found)) => Found::Deleted(found.count > 0),
-        (KvCommand::Cas { .. }, Outcome::Branch { held: true, .. }) => Found::Swapped,
-        (KvCommand::Cas { .. }, Outcome::Branch { held: false, outcomes }) => match &outcomes[..] {
-            [Outcome::Found(found)] => Found::NotSwapped(marks(found)),
+        (KvCommand::Get { .. }, OperationReply::Found(found)) => Found::Value(found.first()),
+        (KvCommand::Exists { .. }, OperationReply::Found(found)) => Found::Exists(metadata(found)),
+        (KvCommand::Count { .. }, OperationReply::Found(found)) => Found::Count(found.count),
+        (KvCommand::Put { .. }, OperationReply::Written { .. }) => Found::Written,
+        (KvCommand::Put { .. }, OperationReply::Named(key)) => Found::Named(key),
+        (KvCommand::Incr { .. }, OperationReply::Number(number)) => Found::Number(*number),
+        (KvCommand::Compact { .. }, OperationReply::Done) => Found::Done,
+        (KvCommand::Delete(_), OperationReply::Deleted(found)) => Found::Deleted(found.count > 0),
+        (KvCommand::Cas { .. }, OperationReply::Branch { held: true, .. }) => Found::Swapped,
+        (KvCommand::Cas { .. }, OperationReply::Branch { held: false, outcomes }) => match &outcomes[..] {
+            [OperationReply::Found(found)] => Found::NotSwapped(metadata(found)),
             _ => return None,
         },
         _ => return None,
@@ -279,7 +278,7 @@ fn found<'a>(command: &KvCommand, outcome: &Outcome<'a>) -> Option<Found<'a>> {
 }
 
 /// Decodes the reply to a single operation.
-pub fn outcome_of(reply: &[u8]) -> Result<Outcome<'_>, Failure> {
+pub fn outcome_of(reply: &[u8]) -> Result<OperationReply<'_>, Failure> {
     let mut outcomes = outcomes_of(reply)?;
     if outcomes.len() != 1 {
         let why = format!("invalid answer: {} outcomes for one operation", outcomes.len());
@@ -289,7 +288,7 @@ pub fn outcome_of(reply: &[u8]) -> Result<Outcome<'_>, Failure> {
 }
 
 /// Decodes a reply: one outcome for each operation.
-fn outcomes_of(reply: &[u8]) -> Result<Vec<Outcome<'_>>, Failure> {
+fn outcomes_of(reply: &[u8]) -> Result<Vec<OperationReply<'_>>, Failure> {
     match Reply::decode(reply) {
         Ok(Reply::Outcomes(outcomes)) => Ok(outcomes),
         Ok(Reply::Refused(problem)) => Err(Failure::new(Exit::NotDone, format!("not done: {problem}"))),
@@ -330,9 +329,9 @@ fn verdict(command: &KvCommand, found: &Found<'_>) -> (Exit, Option<String>) {
         Found::Value(None) => (Exit::False, Some("key not found".to_owned())),
         Found::Exists(None) => (Exit::False, None),
         Found::NotSwapped(None) => (Exit::False, Some("not written: the key does not exist".to_owned())),
-        Found::NotSwapped(Some(marks)) => {
+        Found::NotSwapped(Some(metadata)) => {
             let state = if creates { "exists" } else { "has another value" };
-            (Exit::False, Some(format!("not written: the key {state}, since revision {}", marks.modified)))
+            (Exit::False, Some(format!("not written: the key {state}, since revision {}", metadata.modified)))
         }
         _ => (Exit::Ok, None),
     }
@@ -351,7 +350,7 @@ fn word(found: &Found<'_>) -> String {
         Found::Written | Found::Deleted(_) | Found::Done => "OK".to_owned(),
         Found::Number(number) => number.to_string(),
         Found::Named(key) => text(key),
-        Found::Exists(marks) => marks.is_some().to_string(),
+        Found::Exists(metadata) => metadata.is_some().to_string(),
         Found::Count(count) => count.to_string(),
         Found::Swapped => "true".to_owned(),
         Found::NotSwapped(_) => "false".to_owned(),
@@ -388,13 +387,13 @@ fn json(command: &KvCommand, found: &Found<'_>, revision: Revision) -> Value {
     }
     object.insert("revision".to_owned(), revision.0.into());
     let mut insert = |name: &str, value: Value| _ = object.insert(name.to_owned(), value);
-    let modified = |marks: &Option<Marks>| marks.map(|marks| marks.modified.0).into();
+    let modified = |metadata: &Option<Metadata>| metadata.map(|metadata| metadata.modified.0).into();
     match found {
         Found::Value(pair) => {
             insert("found", pair.is_some().into());
             if let Some(pair) = pair {
                 insert_bytes(&mut object, "value", pair.value);
-                insert_marks(&mut object, pair.marks);
+                insert_metadata(&mut object, pair.metadata);
             }
         }
         Found::Written => insert("modified", revision.0.into()),
@@ -402,46 +401,46 @@ fn json(command: &KvCommand, found: &Found<'_>, revision: Revision) -> Value {
         Found::Named(key) => insert_bytes(&mut object, "created_key", key),
         Found::Done => {}
         Found::Deleted(found) => insert("found", (*found).into()),
-        Found::Exists(marks) => {
-            insert("found", marks.is_some().into());
-            insert("modified", modified(marks));
+        Found::Exists(metadata) => {
+            insert("found", metadata.is_some().into());
+            insert("modified", modified(metadata));
         }
         Found::Count(count) => insert("count", (*count).into()),
         Found::Swapped => {
             insert("written", true.into());
             insert("modified", revision.0.into());
         }
-        Found::NotSwapped(marks) => {
+        Found::NotSwapped(metadata) => {
             insert("written", false.into());
-            insert("modified", modified(marks));
+            insert("modified", modified(metadata));
         }
     }
     Value::Object(object)
 }
 
-fn insert_marks(object: &mut Map<String, Value>, marks: Marks) {
+fn insert_metadata(object: &mut Map<String, Value>, metadata: Metadata) {
     let Value::Object(fields) =
-        json!({"created": marks.created.0, "modified": marks.modified.0, "version": marks.version})
+        json!({"created": metadata.created.0, "modified": metadata.modified.0, "version": metadata.version})
     else {
         unreachable!("written as an object")
     };
     object.extend(fields);
-    if marks.lease != LeaseId::NONE {
-        object.insert("lease".to_owned(), marks.lease.to_string().into());
+    if metadata.lease != LeaseId::NONE {
+        object.insert("lease".to_owned(), metadata.lease.to_string().into());
     }
 }
 
 /// Heading of a table of keys and values; [`pair`] makes its rows.
 const PAIR: [&str; 5] = ["KEY", "VALUE", "CREATED", "MODIFIED", "VERSION"];
 
-fn pair(key: String, value: String, marks: Marks) -> Vec<String> {
-    vec![key, value, marks.created.to_string(), marks.modified.to_string(), marks.version.to_string()]
+fn pair(key: String, value: String, metadata: Metadata) -> Vec<String> {
+    vec![key, value, metadata.created.to_string(), metadata.modified.to_string(), metadata.version.to_string()]
 }
 
 fn table(command: &KvCommand, found: &Found<'_>) -> Vec<u8> {
     let key = || subject(command).1.map_or_else(String::new, text);
     let lines = match found {
-        Found::Value(Some(found)) => columns(&PAIR, &[pair(key(), text(found.value), found.marks)]),
+        Found::Value(Some(found)) => columns(&PAIR, &[pair(key(), text(found.value), found.metadata)]),
         Found::Count(count) => columns(&["COUNT"], &[vec![count.to_string()]]),
         other => columns(&["KEY", "RESULT"], &[vec![key(), word(other)]]),
     };

@@ -18,7 +18,7 @@ use clap::CommandFactory;
 use completion::LineHelper;
 use iosdb_core::{service::Access, time::Span};
 use iosdb_store::{
-    request::split_rewrites,
+    split_rewrites,
     text::{self, VERBS, Verb},
 };
 use programs::{Interrupts, Line};

@@ -7,7 +7,7 @@
 //!
 //! ```
 //! use iosdb_core::{RamCluster, ids::NodeId, time::Span};
-//! use iosdb_store::{Operation, Store, request::encode};
+//! use iosdb_store::{Operation, Store, encode};
 //!
 //! let mut cluster = RamCluster::new(3, Store::default());
 //! cluster.write(NodeId(0), encode(&[Operation::put(b"greeting", b"hello")]).unwrap());

@@ -26,7 +26,7 @@ use iosdb_core::{
     time::Span,
     wire::{Encoder, Framed, decode_frame},
 };
-use iosdb_store::{Keys, Operation, Watch, request};
+use iosdb_store::{Keys, Operation, Watch};
 use std::sync::OnceLock;
 
 const MEMBERS: u8 = 3;
@@ -105,7 +105,7 @@ fn scene() -> &'static Scene {
 }
 
 fn write(cluster: &mut Cluster, session: SessionId, sequence: u64, key: &[u8]) {
-    let payload = request::encode(&[Operation::put(key, b"1")]).expect("a small request");
+    let payload = iosdb_store::encode(&[Operation::put(key, b"1")]).expect("a small request");
     let write =
         Body::Write { session, sequence: Sequence(sequence), acked: Sequence(0), timeout: Span::FOREVER, payload };
     cluster.step(LEADER, Input::Client { connection: CLIENT, request: ClientRequest::new(0, write) });
@@ -152,7 +152,7 @@ pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
 /// Every kind of request that a client can send to a leader.
 fn asking() -> Vec<u8> {
     let session = scene().session;
-    let payload = request::encode(&[Operation::get(b"A")]).expect("a small request");
+    let payload = iosdb_store::encode(&[Operation::get(b"A")]).expect("a small request");
     let (sequence, acked) = (Sequence(3), Sequence(2));
     let founded = config(0, MEMBERS, Seal::Lazy).configuration;
     let draft = ConfigurationDraft { window: 2, ..founded.draft().clone() };

@@ -15,7 +15,7 @@ use iosdb_core::{
     options::Seal,
     time::{Span, Time},
 };
-use iosdb_store::{Operation, request};
+use iosdb_store::Operation;
 
 /// Tests a directory as given, and again with all checksums repaired. A node must open it or give a reason. The
 /// recovered entries must be in order and the same when it is opened again, and later records must be recovered too.
@@ -279,7 +279,7 @@ fn snapshotted(fresh: Directory) -> Directory {
     let session = cluster.register(OWNER);
     let put = |sequence: u64| {
         let (key, value) = (sequence.to_le_bytes(), [b'v'; 40]);
-        let payload = request::encode(&[Operation::put(&key, &value)]).expect("a small request");
+        let payload = iosdb_store::encode(&[Operation::put(&key, &value)]).expect("a small request");
         ClientRequest::new(
             0,
             Body::Write { session, sequence: Sequence(sequence), acked: Sequence(0), timeout: Span::FOREVER, payload },

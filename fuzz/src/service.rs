@@ -6,7 +6,7 @@ use iosdb_core::{
     service::{Access, Applied, Objection, Service},
     time::Time,
 };
-use iosdb_store::{Keys, Operation, Range, Reply, Store, Transaction, request, text};
+use iosdb_store::{Keys, Operation, Range, Reply, Store, Transaction, text};
 use std::str::from_utf8;
 
 /// Tests the same bytes as a request, as a command line and as a reply.
@@ -43,7 +43,7 @@ fn check_request(bytes: &[u8]) {
 /// A valid command line must become a request that the store accepts, unless it exceeds a limit.
 fn check_line(line: &str) {
     let Ok((access, request)) = text::parse_line(line) else { return };
-    let parts = request::split_rewrites(&request);
+    let parts = iosdb_store::split_rewrites(&request);
     assert_eq!(parts.concat(), request, "a split request lost something");
     match store().check(access, &request) {
         Ok(()) | Err(Objection::TooLarge { .. }) => check_request(&request),
@@ -76,7 +76,7 @@ fn store() -> Store {
 }
 
 fn encode(operations: &[Operation<'_>]) -> Bytes {
-    request::encode(operations).expect("samples are small")
+    iosdb_store::encode(operations).expect("samples are small")
 }
 
 /// Requests, command lines and a reply.

@@ -14,7 +14,7 @@ use iosdb_core::{
     },
     time::Time,
 };
-use iosdb_store::{Operation, Store, request};
+use iosdb_store::{Operation, Store};
 
 /// Length of an input's header: the index and the state hash that the snapshot claims to have.
 const HEAD: usize = 16;
@@ -82,7 +82,7 @@ pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
     let session = SessionId { index: Index(1), position: 0 };
     let put = |sequence: u64| {
         let key = [b'k', sequence as u8];
-        let payload = request::encode(&[Operation::put(&key, b"value")]).expect("a small request");
+        let payload = iosdb_store::encode(&[Operation::put(&key, b"value")]).expect("a small request");
         vec![Command::Request { session, sequence: Sequence(sequence), acked: Sequence(0), payload }]
     };
     let register = vec![Command::Register, Command::Register];

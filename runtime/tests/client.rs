@@ -13,7 +13,7 @@ use iosdb_core::{
 };
 use iosdb_net::random;
 use iosdb_server::{ClientLimits, ClientPorts, Persistence, Server, ServerConfig};
-use iosdb_store::{Keys, Operation, Reply, Store, request::encode};
+use iosdb_store::{Keys, Operation, Reply, Store, encode};
 use std::{collections::BTreeMap, net::SocketAddr};
 
 const TIMEOUT: Span = Span::secs(20);
@@ -78,7 +78,7 @@ fn count() -> Bytes {
 fn counted(outcome: Outcome) -> (u64, u64) {
     let Outcome::Done { revision, reply } = outcome else { panic!("{outcome:?}") };
     let Reply::Outcomes(outcomes) = Reply::decode(&reply).unwrap() else { panic!("{reply:?}") };
-    let [iosdb_store::Outcome::Found(found)] = &outcomes[..] else { panic!("{outcomes:?}") };
+    let [iosdb_store::OperationReply::Found(found)] = &outcomes[..] else { panic!("{outcomes:?}") };
     // An empty store is at revision 1.
     (found.count, revision.0 - 1)
 }

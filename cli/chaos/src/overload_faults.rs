@@ -9,7 +9,7 @@ use crate::{
 use iosdb::output::format_span;
 use iosdb_client::driver::Driver;
 use iosdb_core::client::{Ask, ClientOptions, Outcome};
-use iosdb_store::{Operation, request::encode};
+use iosdb_store::{Operation, encode};
 use rand::Rng;
 use std::ops::RangeInclusive;
 

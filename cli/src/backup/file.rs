@@ -142,8 +142,8 @@ impl Contents {
     pub fn of(state: &Machine<Store>) -> Self {
         let store = state.service();
         let leases: Vec<LeaseId> = store.leases().collect();
-        let leased_keys = store.iter().filter(|pair| leases.binary_search(&pair.marks.lease).is_ok()).count();
-        let keys = leased_keys + store.iter().filter(|pair| pair.marks.lease == LeaseId::NONE).count();
+        let leased_keys = store.iter().filter(|pair| leases.binary_search(&pair.metadata.lease).is_ok()).count();
+        let keys = leased_keys + store.iter().filter(|pair| pair.metadata.lease == LeaseId::NONE).count();
         Self { keys, leases: leases.len(), leased_keys }
     }
 }

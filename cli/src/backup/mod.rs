@@ -32,8 +32,7 @@ use iosdb_core::{
 };
 use iosdb_net::clock::{Clock, unix_ns};
 use iosdb_store::{
-    Transaction,
-    codec::encode_list,
+    Transaction, encode_list,
     files::backup::{Encoder, Head, utc},
 };
 use serde_json::json;

@@ -9,7 +9,7 @@ use iosdb_core::{
     ids::{LeaseId, Revision},
     time::{Span, Time},
 };
-use iosdb_store::{Attach, Event, Keys, List, Operation, Put, Watch, codec::encode_list, request::encode};
+use iosdb_store::{Attach, Event, Keys, List, Operation, Put, Watch, encode, encode_list};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{

@@ -19,7 +19,7 @@ use iosdb_core::{
 use iosdb_harness::Addresses;
 use iosdb_net::clock::Clock;
 use iosdb_server::{Files, Persistence};
-use iosdb_store::{Operation, request::encode};
+use iosdb_store::{Operation, encode};
 use std::path::Path;
 
 /// Synced writes go round in a file with this many slots. Like the segments of the journal, it is first filled with

@@ -21,7 +21,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::time::Span;
-use iosdb_store::{Operation, request::encode};
+use iosdb_store::{Operation, encode};
 use std::path::Path;
 
 /// The kind, size and number of requests.

@@ -144,7 +144,7 @@ impl Holder<'_> {
                 }
                 self.behind = Some(behind.to_vec());
             }
-            Report::Held(holding) | Report::InDoubt(holding) => (self.holding, self.behind) = (Some(holding), None),
+            Report::Held(holding) | Report::Unconfirmed(holding) => (self.holding, self.behind) = (Some(holding), None),
             Report::Repeating { why } => self.retrying(why),
             Report::Ended(End::Failed(why)) => return Err(Failure::new(Exit::NotDone, format!("not obtained: {why}"))),
             Report::Ended(_) => {

@@ -1,7 +1,7 @@
 //! Requests that several commands make, and the exit codes for their errors.
 
 use crate::exit::{Exit, Failure};
-use iosdb_client::{Brief, LeaseId, Problem, Store, StoreError};
+use iosdb_client::{Brief, ExecutionError, LeaseId, Store, StoreError};
 use iosdb_core::time::Span;
 
 impl From<StoreError> for Failure {
@@ -9,7 +9,7 @@ impl From<StoreError> for Failure {
         let exit = match &error {
             StoreError::NotDone(why) => return Failure::not_done(why),
             StoreError::Unknown(why) => return Failure::unknown(why),
-            StoreError::Refused(problem @ Problem::NoLease(_)) => {
+            StoreError::Refused(problem @ ExecutionError::LeaseNotFound(_)) => {
                 return Failure::new(Exit::False, problem.to_string());
             }
             StoreError::Unreachable(_) => Exit::Unreachable,

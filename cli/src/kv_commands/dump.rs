@@ -22,13 +22,11 @@ use iosdb_core::{
     time::Span,
 };
 use iosdb_store::{
-    Keys, Limits, List, Operation, Outcome, Pair, Part, Problem, Reply,
-    codec::{Item, encode_list},
+    Codec, ExecutionError, Keys, Limits, List, Operation, OperationReply, Pair, Part, Reply, encode, encode_list,
     files::{
         backup,
         export::{self, FORMAT},
     },
-    request::encode,
 };
 use serde::Deserialize;
 use serde_json::json;
@@ -86,7 +84,7 @@ fn entry(
     pair: Pair<'_>,
     ttls: &mut BTreeMap<LeaseId, Option<Span>>,
 ) -> Result<Option<String>, Failure> {
-    let lease = pair.marks.lease;
+    let lease = pair.metadata.lease;
     if lease == LeaseId::NONE {
         return Ok(Some(export::line(pair, None)));
     }
@@ -100,11 +98,11 @@ fn entry(
 /// The time to live of a lease, or `None` if it has ended.
 pub(super) fn ttl_of(connection: &mut Connection, lease: LeaseId) -> Result<Option<Span>, Failure> {
     let answer = connection.ask(Access::Read, request(&[Operation::ShowLease { lease, keys: false }]))?;
-    if matches!(Reply::decode(&answer.reply), Ok(Reply::Refused(Problem::NoLease(_)))) {
+    if matches!(Reply::decode(&answer.reply), Ok(Reply::Refused(ExecutionError::LeaseNotFound(_)))) {
         return Ok(None);
     }
     match outcome_of(&answer.reply)? {
-        Outcome::Lease { ttl, .. } => Ok(Some(ttl)),
+        OperationReply::Lease { ttl, .. } => Ok(Some(ttl)),
         _ => Err(Failure::new(Exit::Error, "invalid answer: not a lease")),
     }
 }
@@ -400,7 +398,7 @@ impl Import<'_> {
         let answer = self.ask(&Bytes::copy_from_slice(batch))?;
         self.revision = answer.revision;
         for (operation, outcome) in List::<Operation<'_>>::new(batch).items().zip(outcomes_of(&answer.reply)?) {
-            if let (Operation::Delete { keys, .. }, Outcome::Deleted(found)) = (operation, outcome) {
+            if let (Operation::Delete { keys, .. }, OperationReply::Deleted(found)) = (operation, outcome) {
                 self.deleted += found.count;
                 if found.more {
                     delete_keys(self.connection, keys, &mut self.deleted)?;
@@ -425,7 +423,7 @@ impl Import<'_> {
             let leases = encode_list(&new);
             let refresh = request(&[Operation::Refresh { leases: List::new(&leases) }]);
             let answer = self.ask(&refresh)?;
-            let Outcome::Refreshed(ttls) = outcome_of(&answer.reply)? else { return Err(unexpected()) };
+            let OperationReply::Refreshed(ttls) = outcome_of(&answer.reply)? else { return Err(unexpected()) };
             for (lease, _) in old.iter().zip(ttls.items()).filter(|(_, ttl)| *ttl == Span::ZERO) {
                 self.leases.remove(lease);
             }
@@ -435,7 +433,9 @@ impl Import<'_> {
         let grants = missing.iter().map(|(_, ttl)| request(&[Operation::Grant { lease: LeaseId::NONE, ttl: *ttl }]));
         let answers = self.connection.ask_all(Access::Write, grants)?;
         for ((lease, _), answer) in missing.iter().zip(answers) {
-            let Outcome::Granted { lease: new, .. } = outcome_of(&answer.reply)? else { return Err(unexpected()) };
+            let OperationReply::Granted { lease: new, .. } = outcome_of(&answer.reply)? else {
+                return Err(unexpected());
+            };
             self.leases.insert(*lease, new);
         }
         Ok(())

@@ -36,9 +36,8 @@ use iosdb_gateway::{
     messages::mvccpb::{Event, KeyValue, event::EventType},
 };
 use iosdb_store::{
-    Keys, Limits, List, Operation, Outcome, Problem, Range, Reply,
-    codec::{Item, encode_list},
-    request::{OPERATIONS_MAX, encode},
+    Codec, ExecutionError, Keys, Limits, List, OPERATIONS_MAX, Operation, OperationReply, Range, Reply, encode,
+    encode_list,
 };
 use serde_json::json;
 use signal_hook::{
@@ -274,7 +273,7 @@ impl Import<'_> {
         let found = found_in(&answer.reply).map_err(CopyError::Fatal)?;
         let part = |part: &[u8]| answer.reply.slice_ref(part);
         let state = |value, lease| Some((part(value), lease));
-        let own = found.pairs.items().map(|pair| (part(pair.key), state(pair.value, pair.marks.lease)));
+        let own = found.pairs.items().map(|pair| (part(pair.key), state(pair.value, pair.metadata.lease)));
         Ok((own.collect(), found.more.then(|| part(found.next))))
     }
 
@@ -339,7 +338,7 @@ impl Import<'_> {
     fn send(&mut self, batch: Vec<u8>) -> Result<(), CopyError> {
         let answer = self.ask(Access::Write, batch.into())?;
         match Reply::decode(&answer.reply) {
-            Ok(Reply::Refused(Problem::NoLease(lease))) => {
+            Ok(Reply::Refused(ExecutionError::LeaseNotFound(lease))) => {
                 self.leases.remove(&lease);
                 Err(CopyError::Stale)
             }
@@ -364,7 +363,7 @@ impl Import<'_> {
             let leases = encode_list(some);
             let refresh = request(&[Operation::Refresh { leases: List::new(&leases) }]);
             let answer = self.ask(Access::Write, refresh)?;
-            let Outcome::Refreshed(ttls) = outcome_of(&answer.reply).map_err(CopyError::Fatal)? else {
+            let OperationReply::Refreshed(ttls) = outcome_of(&answer.reply).map_err(CopyError::Fatal)? else {
                 return Err(CopyError::Fatal(super::dump::unexpected()));
             };
             let ended: Vec<LeaseId> =

@@ -13,12 +13,7 @@ use iosdb_core::{
     time::{Span, Time},
 };
 use iosdb_net::clock::{Clock, until};
-use iosdb_store::{
-    List, Operation, Outcome, Problem, Reply,
-    codec::Item,
-    request::{check, encode},
-    text::format_reply,
-};
+use iosdb_store::{Codec, ExecutionError, List, Operation, OperationReply, Reply, check, encode, text::format_reply};
 use serde_json::Value;
 
 /// The pause after a failed refresh. Most failures come when `--timeout` has passed, and the lease may soon end.
@@ -45,7 +40,7 @@ pub fn run(connection: &mut Connection, global: &Global, command: &LeaseCommand)
 pub fn grant(connection: &mut Connection, ttl: Span) -> Result<LeaseId, Failure> {
     let answer = ask(connection, Operation::Grant { lease: LeaseId::NONE, ttl }).map_err(Failure::of_preparation)?;
     match outcome_of(&answer.reply)? {
-        Outcome::Granted { lease, .. } => Ok(lease),
+        OperationReply::Granted { lease, .. } => Ok(lease),
         _ => Err(Failure::new(Exit::Error, "invalid answer: it does not belong to the command")),
     }
 }
@@ -55,7 +50,9 @@ pub fn ask(connection: &mut Connection, operation: Operation<'_>) -> Result<Answ
     let request = encode(&[operation]).expect("one operation is a request");
     let answer = connection.ask(check(&request).expect("it was encoded here"), request)?;
     match Reply::decode(&answer.reply) {
-        Ok(Reply::Refused(problem @ Problem::NoLease(_))) => Err(Failure::new(Exit::False, problem.to_string())),
+        Ok(Reply::Refused(problem @ ExecutionError::LeaseNotFound(_))) => {
+            Err(Failure::new(Exit::False, problem.to_string()))
+        }
         _ => Ok(answer),
     }
 }
@@ -83,8 +80,8 @@ fn print(
         }
         Format::Table | Format::Wide => {
             let (heading, row): (&[&str], _) = match outcome {
-                Outcome::Granted { lease, ttl } => (&["LEASE", "TTL"], vec![lease.to_string(), ttl.to_string()]),
-                Outcome::Lease { lease, ttl, left, keys } => {
+                OperationReply::Granted { lease, ttl } => (&["LEASE", "TTL"], vec![lease.to_string(), ttl.to_string()]),
+                OperationReply::Lease { lease, ttl, left, keys } => {
                     let left = Span::millis(left.0 / 1_000_000).to_string();
                     let keys: Vec<String> = keys.items().map(text).collect();
                     (&["LEASE", "TTL", "LEFT", "KEYS"], vec![lease.to_string(), ttl.to_string(), left, keys.join(" ")])
@@ -101,11 +98,11 @@ fn refresh(connection: &mut Connection, global: &Global, lease: LeaseId) -> Resu
     let mut leases = Vec::new();
     lease.encode(&mut leases);
     let answer = ask(connection, Operation::Refresh { leases: List::new(&leases) })?;
-    let Outcome::Refreshed(ttls) = outcome_of(&answer.reply)? else {
+    let OperationReply::Refreshed(ttls) = outcome_of(&answer.reply)? else {
         return Err(Failure::new(Exit::Error, "invalid answer: it does not belong to the command"));
     };
     let Some(ttl) = ttls.items().next().filter(|ttl| *ttl > Span::ZERO) else {
-        return Err(Failure::new(Exit::False, Problem::NoLease(lease).to_string()));
+        return Err(Failure::new(Exit::False, ExecutionError::LeaseNotFound(lease).to_string()));
     };
     match global.output.unwrap_or(Format::Simple) {
         Format::Simple => line(ttl)?,
@@ -153,7 +150,7 @@ pub(super) fn all(connection: &mut Connection) -> Result<Vec<LeaseId>, Failure> 
     let (mut ids, mut next) = (Vec::new(), Some(LeaseId::NONE));
     while let Some(from) = next {
         let answer = ask(connection, Operation::Leases { from })?;
-        let Outcome::Leases { leases, more } = outcome_of(&answer.reply)? else {
+        let OperationReply::Leases { leases, more } = outcome_of(&answer.reply)? else {
             return Err(Failure::new(Exit::Error, "invalid answer: not a list"));
         };
         ids.extend(leases.items());

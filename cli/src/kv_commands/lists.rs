@@ -2,7 +2,7 @@
 //!
 //! A reply has a bounded size, so these ask for one piece after the other, all of the same state of the store.
 
-use super::{PAIR, arguments::Selection, has_lost_results, insert_bytes, insert_marks, outcome_of, pair, text};
+use super::{PAIR, arguments::Selection, has_lost_results, insert_bytes, insert_metadata, outcome_of, pair, text};
 use crate::{
     connection::Connection,
     exit::{Exit, Failure},
@@ -11,7 +11,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{ids::Revision, service::Access};
-use iosdb_store::{Found, Keys, Operation, Outcome, Pair, Part, Range, paging::rest, request::encode};
+use iosdb_store::{Found, Keys, Operation, OperationReply, Pair, Part, Range, encode, next_page};
 use serde_json::{Map, Value};
 
 /// Maximum number of keys in one delete request. The help of `ios delete` names this number.
@@ -45,14 +45,14 @@ impl Pages {
         if self.revision == Revision::default() {
             self.revision = answer.revision;
         }
-        self.next = rest(&request, self.revision, &answer.reply);
+        self.next = next_page(&request, self.revision, &answer.reply);
         Ok(Some(answer.reply))
     }
 }
 
 pub(super) fn found_in(reply: &[u8]) -> Result<Found<'_>, Failure> {
     match outcome_of(reply)? {
-        Outcome::Found(found) | Outcome::Deleted(found) => Ok(found),
+        OperationReply::Found(found) | OperationReply::Deleted(found) => Ok(found),
         _ => Err(Failure::new(Exit::Error, "invalid answer: not a list")),
     }
 }
@@ -175,13 +175,13 @@ impl Listing {
             }
             Format::Json => {
                 let mut text = if has_begun { String::new() } else { "{\"operation\":\"list\",\"pairs\":[".to_owned() };
-                for (position, Pair { key, value, marks }) in pairs.enumerate() {
+                for (position, Pair { key, value, metadata }) in pairs.enumerate() {
                     let mut pair = Map::new();
                     insert_bytes(&mut pair, "key", key);
                     if !self.keys_only {
                         insert_bytes(&mut pair, "value", value);
                     }
-                    insert_marks(&mut pair, marks);
+                    insert_metadata(&mut pair, metadata);
                     let comma = if has_begun || position > 0 { "," } else { "" };
                     text.push_str(&format!("{comma}{}", Value::Object(pair)));
                 }
@@ -189,7 +189,7 @@ impl Listing {
             }
             Format::Table | Format::Wide => {
                 let heading = (!has_begun).then(|| PAIR.map(str::to_owned).to_vec());
-                let rows = pairs.map(|found| pair(text(found.key), text(found.value), found.marks));
+                let rows = pairs.map(|found| pair(text(found.key), text(found.value), found.metadata));
                 let mut rows: Vec<Vec<String>> = heading.into_iter().chain(rows).collect();
                 if self.keys_only {
                     rows.iter_mut().for_each(|row| _ = row.remove(1));

@@ -43,7 +43,7 @@ fn check_list(format: Format, keys_only: bool, expected: Expect) {
     let pages = [(&b""[..], 1), (b"b", 9)].map(|(from, limit)| {
         let range = Range { limit, part, ..Range::new(Keys::From(from)) };
         let answer = reply(&encode(&[Operation::Range(range)]).unwrap());
-        let Outcome::Found(found) = outcome_of(&answer.reply).unwrap() else { panic!("a list is asked for") };
+        let OperationReply::Found(found) = outcome_of(&answer.reply).unwrap() else { panic!("a list is asked for") };
         listing.page(found.pairs.items())
     });
     expected.assert_eq(&text(&[pages.concat(), listing.end(false, Revision(3))].concat()));

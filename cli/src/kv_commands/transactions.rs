@@ -1,6 +1,6 @@
 //! `ios txn`: a line of the interactive client as one atomic request.
 
-use super::{insert_bytes, insert_marks, outcomes_of};
+use super::{insert_bytes, insert_metadata, outcomes_of};
 use crate::{
     connection::Connection,
     exit::{Exit, Failure},
@@ -8,7 +8,7 @@ use crate::{
     output::{columns, data, line},
 };
 use iosdb_core::service::Access;
-use iosdb_store::{List, Outcome, Pair, paging, text};
+use iosdb_store::{List, OperationReply, Pair, text};
 use serde_json::{Map, Value, json};
 
 pub fn run(connection: &mut Connection, global: &Global, typed: &str) -> Result<Exit, Failure> {
@@ -21,7 +21,7 @@ pub fn run(connection: &mut Connection, global: &Global, typed: &str) -> Result<
     let outcomes = outcomes_of(&answer.reply)?;
     let exit = if outcomes.iter().all(holds) { Exit::Ok } else { Exit::False };
     if global.output == Some(Format::Json) {
-        if paging::is_cut(List::new(&request), &outcomes) {
+        if iosdb_store::is_truncated(List::new(&request), &outcomes) {
             let why = "the results do not fit into one reply; read fewer keys in one transaction, or add --limit";
             return Err(Failure::new(Exit::Error, why));
         }
@@ -39,35 +39,35 @@ pub fn run(connection: &mut Connection, global: &Global, typed: &str) -> Result<
 }
 
 /// Whether the conditions of a transaction held. Other operations have none.
-fn holds(outcome: &Outcome<'_>) -> bool {
-    !matches!(outcome, Outcome::Branch { held: false, .. })
+fn holds(outcome: &OperationReply<'_>) -> bool {
+    !matches!(outcome, OperationReply::Branch { held: false, .. })
 }
 
 /// The result of one operation as JSON.
-pub(super) fn result(outcome: &Outcome<'_>) -> Value {
+pub(super) fn result(outcome: &OperationReply<'_>) -> Value {
     match outcome {
-        Outcome::Found(found) => json!({
+        OperationReply::Found(found) => json!({
             "count": found.count,
             "pairs": found.pairs.items().map(pair).collect::<Vec<_>>(),
             "more": found.more,
         }),
-        Outcome::Written { .. } => json!({"written": true}),
-        Outcome::Deleted(found) => json!({"deleted": found.count}),
-        Outcome::Number(number) => json!({"value": number}),
-        Outcome::Named(key) => bytes("created_key", key),
-        Outcome::Branch { held, outcomes } => {
+        OperationReply::Written { .. } => json!({"written": true}),
+        OperationReply::Deleted(found) => json!({"deleted": found.count}),
+        OperationReply::Number(number) => json!({"value": number}),
+        OperationReply::Named(key) => bytes("created_key", key),
+        OperationReply::Branch { held, outcomes } => {
             json!({"held": held, "results": outcomes.iter().map(result).collect::<Vec<_>>()})
         }
-        Outcome::Granted { lease, ttl } => json!({"lease": lease.to_string(), "ttl_ns": ttl.0}),
-        Outcome::Refreshed(ttls) => json!({"ttls_ns": ttls.items().map(|ttl| ttl.0).collect::<Vec<_>>()}),
-        Outcome::Lease { lease, ttl, left, keys } => {
+        OperationReply::Granted { lease, ttl } => json!({"lease": lease.to_string(), "ttl_ns": ttl.0}),
+        OperationReply::Refreshed(ttls) => json!({"ttls_ns": ttls.items().map(|ttl| ttl.0).collect::<Vec<_>>()}),
+        OperationReply::Lease { lease, ttl, left, keys } => {
             let keys: Vec<Value> = keys.items().map(|key| bytes("key", key)).collect();
             json!({"lease": lease.to_string(), "ttl_ns": ttl.0, "left_ns": left.0, "keys": keys})
         }
-        Outcome::Leases { leases, more } => {
+        OperationReply::Leases { leases, more } => {
             json!({"leases": leases.items().map(|lease| lease.to_string()).collect::<Vec<_>>(), "more": more})
         }
-        Outcome::Done => json!({}),
+        OperationReply::Done => json!({}),
     }
 }
 
@@ -75,7 +75,7 @@ fn pair(pair: Pair<'_>) -> Value {
     let mut object = Map::new();
     insert_bytes(&mut object, "key", pair.key);
     insert_bytes(&mut object, "value", pair.value);
-    insert_marks(&mut object, pair.marks);
+    insert_metadata(&mut object, pair.metadata);
     Value::Object(object)
 }
 

@@ -1,6 +1,6 @@
 //! `ios watch`: prints changes as they happen, or runs a command after them.
 
-use super::{arguments::Watch as Arguments, exec::Runner, insert_bytes, insert_marks, text};
+use super::{arguments::Watch as Arguments, exec::Runner, insert_bytes, insert_metadata, text};
 use crate::{
     connection::{Connection, check_ports, endpoints},
     exit::{Exit, Failure},
@@ -11,7 +11,7 @@ use crate::{
 use bytes::Bytes;
 use iosdb_client::driver::WatchEvent;
 use iosdb_core::{client::WatchEnd, ids::Revision, message::Refusal, service::Access, time::Span};
-use iosdb_store::{Event, Keys, List, Operation, Pair, Watch, request::encode};
+use iosdb_store::{Event, Keys, List, Operation, Pair, Watch, encode};
 use serde_json::{Map, Value};
 use std::{ffi::OsStr, os::unix::ffi::OsStrExt};
 
@@ -179,5 +179,5 @@ fn json(Event { revision, pair, deleted, previous }: &Event<'_>) -> Value {
 
 fn insert_value(object: &mut Map<String, Value>, pair: &Pair<'_>) {
     insert_bytes(object, "value", pair.value);
-    insert_marks(object, pair.marks);
+    insert_metadata(object, pair.metadata);
 }

@@ -3,7 +3,7 @@
 use crate::{arguments::Arguments, connection::Connection, output::is_unprintable};
 use clap::{Command, CommandFactory};
 use iosdb_core::service::Access;
-use iosdb_store::{Keys, Operation, Outcome, Part, Range, Reply, request::encode, text::VERBS};
+use iosdb_store::{Keys, Operation, OperationReply, Part, Range, Reply, encode, text::VERBS};
 use rustyline::{
     Context, Helper,
     completion::Completer,
@@ -123,7 +123,7 @@ fn page(connection: &mut Connection, prefix: &[u8], from: &[u8]) -> Option<(Vec<
     let range = Range { limit: KEYS_MAX, part: Part::Keys, ..Range::new(Keys::with_prefix(prefix, from, &mut end)) };
     let answer = connection.ask(Access::Read, encode(&[Operation::Range(range)]).ok()?).ok()?;
     let Reply::Outcomes(outcomes) = Reply::decode(&answer.reply).ok()? else { return None };
-    let [Outcome::Found(found)] = &outcomes[..] else { return None };
+    let [OperationReply::Found(found)] = &outcomes[..] else { return None };
     Some((found.pairs.items().map(|pair| pair.key.to_vec()).collect(), found.more))
 }
 

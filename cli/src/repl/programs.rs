@@ -13,10 +13,7 @@ use crate::{
 };
 use clap::{CommandFactory, error::ErrorKind};
 use iosdb_core::spelling::nearest;
-use iosdb_store::{
-    text::Invalid,
-    text::{self, VERBS},
-};
+use iosdb_store::text::{self, InvalidCommand, VERBS};
 use rustix::process::Signal;
 use signal_hook::consts::SIGINT;
 use std::{
@@ -62,7 +59,7 @@ pub fn read(line: &str, is_request: bool) -> Option<Line> {
     let is_verb = first == "if" || VERBS.iter().any(|verb| verb.name == name.unwrap_or(&first));
     if !is_verb && name.is_none() && !spellings::is_listed(first.as_bytes()) && !first.starts_with('-') {
         let near = nearest(&first, subcommands(&root)).map_or(String::new(), |near| format!("did you mean {near}? "));
-        let why = Invalid(format!("there is no {first:?}; {near}`help` lists the commands"));
+        let why = InvalidCommand(format!("there is no {first:?}; {near}`help` lists the commands"));
         // In a line with several commands, the store's own error says where the mistake is.
         return (!is_request && !line.contains(';')).then(|| Line::Invalid(why.to_string()));
     }
@@ -81,7 +78,7 @@ pub fn read(line: &str, is_request: bool) -> Option<Line> {
 }
 
 fn program(words: Vec<OsString>, command: Option<Command>) -> Line {
-    let invalid = |why: &str| Line::Invalid(Invalid(why.to_owned()).to_string());
+    let invalid = |why: &str| Line::Invalid(InvalidCommand(why.to_owned()).to_string());
     match command {
         None | Some(Command::Repl) => invalid("this is the interactive client already"),
         Some(Command::Kv(KvCommand::Put { file: Some(file), .. })) if file.as_os_str() == "-" => {
@@ -94,13 +91,13 @@ fn program(words: Vec<OsString>, command: Option<Command>) -> Line {
 /// An error of the command line with its tips, but without the usage: in a pipe, each line gets one answer.
 fn one_line(error: &clap::Error) -> String {
     if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
-        return Invalid("another word must follow; add --help to list them".to_owned()).to_string();
+        return InvalidCommand("another word must follow; add --help to list them".to_owned()).to_string();
     }
     let text = error.to_string();
     let parts = text.trim_start_matches("error: ").split("\n\n");
     let parts = parts.take_while(|part| !part.starts_with("Usage:") && !part.starts_with("For more information"));
     let parts: Vec<String> = parts.map(|part| part.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
-    Invalid(parts.join("; ")).to_string()
+    InvalidCommand(parts.join("; ")).to_string()
 }
 
 /// Ctrl-C reaches this client and the command that it runs. It ends the client only while no command runs.

@@ -8,7 +8,7 @@ use iosdb_core::{
     service::Access,
     time::Span,
 };
-use iosdb_store::{Operation, request::encode};
+use iosdb_store::{Operation, encode};
 use std::process::{Command, Output};
 
 /// The ids of a follower and of the leader.

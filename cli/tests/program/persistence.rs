@@ -8,7 +8,7 @@ use iosdb_core::{
     time::Span,
 };
 use iosdb_server::Persistence;
-use iosdb_store::{Operation, request::encode};
+use iosdb_store::{Operation, encode};
 use std::fs;
 
 /// Writes between two kills: far more than a segment holds.

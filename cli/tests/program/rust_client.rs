@@ -7,8 +7,8 @@ mod tickets;
 
 use crate::fixture::{Cluster, eventually};
 use iosdb_client::{
-    Compare, Effect, Operation, OperationResult, Problem, Relation, Revision, Store, StoreError, Transaction, Watch,
-    WhyNotDone,
+    Compare, Effect, ExecutionError, Operation, OperationResult, Relation, Revision, Store, StoreError, Transaction,
+    Watch, WhyNotDone,
 };
 use std::time::Duration;
 
@@ -115,7 +115,7 @@ fn transactions_and_leases_are_typed() {
     assert_eq!((store.increment("n", 5).unwrap(), store.increment("n", -7).unwrap()), (5, -2));
     store.compact(Revision(3)).unwrap();
     let compacted = store.range("").at(Revision(2)).keys();
-    assert!(matches!(compacted, Err(StoreError::Refused(Problem::Compacted(Revision(3))))), "{compacted:?}");
+    assert!(matches!(compacted, Err(StoreError::Refused(ExecutionError::Compacted(Revision(3))))), "{compacted:?}");
 }
 
 #[test]
@@ -188,7 +188,7 @@ fn a_transaction_returns_all_that_it_reads_or_fails() {
     let two = Transaction::new().then(Operation::get("a")).then(inner);
     assert_eq!(store.commit(&two).unwrap().entries().len(), 2);
     let three = store.commit(&two.then(Operation::get("c"))).map(|committed| committed.entries().len());
-    assert!(matches!(three, Err(StoreError::Refused(Problem::TooLarge))), "{three:?}");
+    assert!(matches!(three, Err(StoreError::Refused(ExecutionError::TooLarge))), "{three:?}");
     let output = cluster.command(&["txn", "get a; get b; get c", "-o", "json"]).output().unwrap();
     assert!(!output.status.success() && String::from_utf8_lossy(&output.stderr).contains("do not fit"));
 }

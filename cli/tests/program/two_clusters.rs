@@ -7,7 +7,7 @@ use iosdb_core::{
     service::Access,
     time::Span,
 };
-use iosdb_store::{Operation, Outcome as Answer, Reply, request::encode};
+use iosdb_store::{Operation, OperationReply as Answer, Reply, encode};
 use rustix::process::Signal;
 use std::{
     process::{Command, Output, Stdio},

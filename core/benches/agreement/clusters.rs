@@ -235,7 +235,7 @@ impl NodeCluster {
                     sequence += 1;
                     let key = (sequence % 10_000).to_le_bytes();
                     let put = iosdb_store::Operation::put(&key, &value);
-                    let payload = iosdb_store::request::encode(&[put]).expect("within the limits");
+                    let payload = iosdb_store::encode(&[put]).expect("within the limits");
                     let request = ClientRequest::new(
                         0,
                         Body::Write { session, sequence: Sequence(sequence), acked, timeout: Span::FOREVER, payload },

@@ -89,14 +89,14 @@ pub fn push_numbers<const N: usize>(out: &mut Vec<u8>, tag: u8, numbers: [u64; N
 }
 
 /// A part of a request or reply that encodes and decodes itself. Decoding borrows keys and values.
-pub trait Item<'a>: Sized {
+pub trait Codec<'a>: Sized {
     fn encode(&self, out: &mut Vec<u8>);
 
     /// Returns `None` if the bytes are invalid.
     fn decode(from: &mut Cursor<'a>) -> Option<Self>;
 }
 
-impl<'a> Item<'a> for &'a [u8] {
+impl<'a> Codec<'a> for &'a [u8] {
     fn encode(&self, out: &mut Vec<u8>) {
         push_bytes(out, self);
     }
@@ -106,7 +106,7 @@ impl<'a> Item<'a> for &'a [u8] {
     }
 }
 
-impl Item<'_> for Span {
+impl Codec<'_> for Span {
     fn encode(&self, out: &mut Vec<u8>) {
         push_words(out, [self.0]);
     }
@@ -116,7 +116,7 @@ impl Item<'_> for Span {
     }
 }
 
-impl<'a> Item<'a> for LeaseId {
+impl<'a> Codec<'a> for LeaseId {
     fn encode(&self, out: &mut Vec<u8>) {
         push_words(out, [self.0]);
     }
@@ -126,7 +126,7 @@ impl<'a> Item<'a> for LeaseId {
     }
 }
 
-impl<'a> Item<'a> for Alarm {
+impl<'a> Codec<'a> for Alarm {
     fn encode(&self, out: &mut Vec<u8>) {
         push_words(out, [self.member]);
         out.push(self.kind as u8);
@@ -144,7 +144,7 @@ pub struct List<'a, T> {
     item: PhantomData<fn() -> T>,
 }
 
-impl<'a, T: Item<'a>> List<'a, T> {
+impl<'a, T: Codec<'a>> List<'a, T> {
     /// The items in these bytes, which may be invalid: then the iterator returns `None` instead of an item.
     pub fn new(bytes: &'a [u8]) -> Self {
         Self { bytes, item: PhantomData }
@@ -170,19 +170,19 @@ impl<'a, T: Item<'a>> List<'a, T> {
 }
 
 /// Encodes the items of a list.
-pub fn encode_list<'a, T: Item<'a>>(items: &[T]) -> Vec<u8> {
+pub fn encode_list<'a, T: Codec<'a>>(items: &[T]) -> Vec<u8> {
     let mut bytes = Vec::new();
     items.iter().for_each(|item| item.encode(&mut bytes));
     bytes
 }
 
 /// The items of a list. An invalid item is the last one.
-pub struct Items<'a, T> {
+pub struct ListIter<'a, T> {
     cursor: Cursor<'a>,
     item: PhantomData<fn() -> T>,
 }
 
-impl<'a, T: Item<'a>> Iterator for Items<'a, T> {
+impl<'a, T: Codec<'a>> Iterator for ListIter<'a, T> {
     type Item = Option<T>;
 
     #[inline]
@@ -198,18 +198,18 @@ impl<'a, T: Item<'a>> Iterator for Items<'a, T> {
     }
 }
 
-impl<T> Clone for Items<'_, T> {
+impl<T> Clone for ListIter<'_, T> {
     fn clone(&self) -> Self {
         Self { cursor: self.cursor.clone(), item: PhantomData }
     }
 }
 
-impl<'a, T: Item<'a>> IntoIterator for List<'a, T> {
+impl<'a, T: Codec<'a>> IntoIterator for List<'a, T> {
     type Item = Option<T>;
-    type IntoIter = Items<'a, T>;
+    type IntoIter = ListIter<'a, T>;
 
-    fn into_iter(self) -> Items<'a, T> {
-        Items { cursor: Cursor::new(self.bytes), item: PhantomData }
+    fn into_iter(self) -> ListIter<'a, T> {
+        ListIter { cursor: Cursor::new(self.bytes), item: PhantomData }
     }
 }
 
@@ -229,7 +229,7 @@ impl<T> PartialEq for List<'_, T> {
 
 impl<T> Eq for List<'_, T> {}
 
-impl<'a, T: Item<'a> + fmt::Debug> fmt::Debug for List<'a, T> {
+impl<'a, T: Codec<'a> + fmt::Debug> fmt::Debug for List<'a, T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list().entries(self.into_iter().map_while(|item| item)).finish()
     }

@@ -1,5 +1,23 @@
-//! The key-value store: an ordered map of bytes to bytes, with one history of all changes.
+//! The key-value store of Ios as a pure state machine, with the data model of etcd v3: revisions, transactions,
+//! watches and leases. A server replicates a [`Store`]; a client uses this crate to encode requests and decode replies.
 //!
+//! ```
+//! use iosdb_core::{RamCluster, ids::NodeId};
+//! use iosdb_store::{Operation, OperationReply, Reply, Store, encode};
+//!
+//! let mut cluster = RamCluster::new(3, Store::default());
+//! let request = encode(&[Operation::put(b"greeting", b"hello"), Operation::get(b"greeting")])?;
+//! let reply = cluster.write(NodeId(0), request);
+//! let Reply::Outcomes(replies) = Reply::decode(&reply)? else { panic!("refused") };
+//! let OperationReply::Found(found) = &replies[1] else { panic!("a get finds keys") };
+//! assert_eq!(found.first().map(|pair| (pair.value, pair.metadata.version)), Some((&b"hello"[..], 1)));
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
+//! Programs that talk to a running cluster want the crate `iosdb-client` instead. [`text`] parses the commands that
+//! people type, and [`recipes`] builds locks, elections and semaphores from requests.
+//!
+//! # Data model
 //! Every request that changes a key gets the next global *revision*, and all its changes carry it. An empty store is at
 //! revision 1. A request changes each key at most once, unless it has [`Operation::AllowRewrites`], and either all of
 //! it takes effect or nothing. For each key the store keeps its value, the revisions at which it was *created* and last
@@ -16,22 +34,25 @@ extern crate alloc;
 #[cfg(test)]
 extern crate std;
 
-pub mod recipes;
-mod backup;
-pub mod codec;
 #[cfg(feature = "files")]
 pub mod files;
-pub mod request;
-pub mod reply;
+pub mod recipes;
 pub mod text;
-pub mod paging;
+mod backup;
+mod codec;
+mod paging;
+mod reply;
+mod request;
 mod store;
-pub mod watch;
+mod watch;
 
 pub use backup::BackupFilter;
-pub use codec::List;
-pub use reply::{Brief, Found, Marks, Outcome, Pair, Problem, REPLY_MAX, Reply};
-pub use request::{Attach, BadRequest, By, Keys, OPERATIONS_MAX, Operation, Order, Part, Put, Range, is_refresh};
-pub use request::{Compare, Relation, Target, Transaction};
+pub use codec::{Codec, Cursor, List, ListIter, encode_list};
+pub use paging::{is_truncated, next_page};
+pub use reply::{BadReply, Brief, ExecutionError, Found, Metadata, OperationReply, Pair, REPLY_MAX, Reply};
+pub use request::{
+    Attach, BadRequest, By, Compare, Keys, OPERATIONS_MAX, Operation, Order, Part, Put, Range, Relation, Target,
+    Transaction, check, encode, is_refresh, split_rewrites,
+};
 pub use store::{Limits, Store, TTL_MAX, TTL_MIN};
 pub use watch::{Event, Watch};

@@ -1,7 +1,7 @@
 //! Paging of long ranges: a reply has a bounded size and says where to go on.
 
 use super::{
-    Operation, Outcome, Range, Reply,
+    Operation, OperationReply, Range, Reply,
     codec::List,
     request::{By, encode},
 };
@@ -12,11 +12,11 @@ use iosdb_core::ids::Revision;
 /// the rest is read in the same state, whatever has changed since.
 ///
 /// Returns `None` if the range is complete, if its own limit ended it, or if the request has other operations too.
-pub fn rest(request: &[u8], revision: Revision, reply: &[u8]) -> Option<Bytes> {
+pub fn next_page(request: &[u8], revision: Revision, reply: &[u8]) -> Option<Bytes> {
     let mut operations = List::new(request).into_iter();
     let (Some(Some(Operation::Range(range))), None) = (operations.next(), operations.next()) else { return None };
     let Ok(Reply::Outcomes(outcomes)) = Reply::decode(reply) else { return None };
-    let [Outcome::Found(found)] = &outcomes[..] else { return None };
+    let [OperationReply::Found(found)] = &outcomes[..] else { return None };
     if !found.more || range.order.by != By::Key || range.order.descending {
         return None;
     }
@@ -30,11 +30,11 @@ pub fn rest(request: &[u8], revision: Revision, reply: &[u8]) -> Option<Bytes> {
 
 /// Whether a range among these operations ends before its own limit, because the reply is full. Only a request that
 /// writes nothing has such outcomes.
-pub fn is_cut(operations: List<'_, Operation<'_>>, outcomes: &[Outcome<'_>]) -> bool {
+pub fn is_truncated(operations: List<'_, Operation<'_>>, outcomes: &[OperationReply<'_>]) -> bool {
     operations.into_iter().flatten().zip(outcomes).any(|both| match both {
-        (Operation::Range(range), Outcome::Found(found)) => found.more && found.count < u64::from(range.limit),
-        (Operation::If { then, otherwise, .. }, Outcome::Branch { held, outcomes }) => {
-            is_cut(if *held { then } else { otherwise }, outcomes)
+        (Operation::Range(range), OperationReply::Found(found)) => found.more && found.count < u64::from(range.limit),
+        (Operation::If { then, otherwise, .. }, OperationReply::Branch { held, outcomes }) => {
+            is_truncated(if *held { then } else { otherwise }, outcomes)
         }
         _ => false,
     })

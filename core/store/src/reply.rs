@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! reply    00  outcome*                                        one for each operation, in their order
-//!          01  problem                                         the request was refused and changed nothing
+//!          01  error                                         the request was refused and changed nothing
 //!          02  done u8  held u8                                brief form of one of these
 //! outcome  01  count u64  entry*  more u8  next                range
 //!          02  entry*                                          put; the previous entry, if it was asked for
@@ -19,7 +19,7 @@
 //! ```
 //! A list has a length (u32) in bytes before it.
 
-use super::codec::{Cursor, Item, List, push_bytes, push_words};
+use super::codec::{Codec, Cursor, List, push_bytes, push_words};
 use alloc::{boxed::Box, vec::Vec};
 use core::fmt;
 use iosdb_core::{
@@ -37,7 +37,7 @@ pub(super) const DELETIONS_MAX: usize = 16 << 20;
 
 /// What the store knows of a key besides its value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Marks {
+pub struct Metadata {
     /// The revision at which the key was created.
     pub created: Revision,
     /// The revision of its last write.
@@ -54,7 +54,7 @@ pub struct Pair<'a> {
     pub key: &'a [u8],
     /// Empty if only keys were asked for.
     pub value: &'a [u8],
-    pub marks: Marks,
+    pub metadata: Metadata,
 }
 
 /// Encoded bytes of a pair besides its key and value.
@@ -66,32 +66,32 @@ impl Pair<'_> {
     }
 }
 
-impl<'a> Item<'a> for Pair<'a> {
+impl<'a> Codec<'a> for Pair<'a> {
     fn encode(&self, out: &mut Vec<u8>) {
         push_bytes(out, self.key);
         push_bytes(out, self.value);
-        self.marks.encode(out);
+        self.metadata.encode(out);
     }
 
     fn decode(from: &mut Cursor<'a>) -> Option<Self> {
-        Some(Pair { key: from.bytes()?, value: from.bytes()?, marks: Marks::decode(from)? })
+        Some(Pair { key: from.bytes()?, value: from.bytes()?, metadata: Metadata::decode(from)? })
     }
 }
 
-impl Item<'_> for Marks {
+impl Codec<'_> for Metadata {
     fn encode(&self, out: &mut Vec<u8>) {
         push_words(out, [self.created.0, self.modified.0, self.version, self.lease.0]);
     }
 
     fn decode(from: &mut Cursor<'_>) -> Option<Self> {
         let (created, modified) = (Revision(from.u64()?), Revision(from.u64()?));
-        Some(Marks { created, modified, version: from.u64()?, lease: LeaseId(from.u64()?) })
+        Some(Metadata { created, modified, version: from.u64()?, lease: LeaseId(from.u64()?) })
     }
 }
 
 /// The result of one operation.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Outcome<'a> {
+pub enum OperationReply<'a> {
     /// Range: the keys.
     Found(Found<'a>),
     /// Put: the value was written.
@@ -109,7 +109,7 @@ pub enum Outcome<'a> {
         /// Whether all compares held.
         held: bool,
         /// The outcomes of the operations that were executed.
-        outcomes: Vec<Outcome<'a>>,
+        outcomes: Vec<OperationReply<'a>>,
     },
     Granted {
         lease: LeaseId,
@@ -156,9 +156,9 @@ impl<'a> Found<'a> {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Reply<'a> {
     /// One outcome for each operation.
-    Outcomes(Vec<Outcome<'a>>),
+    Outcomes(Vec<OperationReply<'a>>),
     /// The whole request was refused, and changed nothing.
-    Refused(Problem),
+    Refused(ExecutionError),
     /// This answers a repetition of a request. The first reply was lost on its way, and was too long to be kept.
     Brief(Brief),
 }
@@ -177,47 +177,49 @@ pub enum Brief {
 
 /// The reason why a request was refused when it was executed.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Problem {
+pub enum ExecutionError {
     /// The bytes are not a valid request, although they have passed the proposing node.
     Malformed,
     /// The request writes this key twice.
-    Twice(Box<[u8]>),
+    DuplicateKey(Box<[u8]>),
     /// The key does not exist, and its value or lease is to be kept.
-    Missing(Box<[u8]>),
+    KeyNotFound(Box<[u8]>),
     /// The value of this key is not a decimal number of 64 bits.
     NotANumber(Box<[u8]>),
     /// The sum is beyond 64 bits.
     Overflow(Box<[u8]>),
     /// The lease does not exist, or its time is over.
-    NoLease(LeaseId),
+    LeaseNotFound(LeaseId),
     /// The id is taken.
     LeaseExists(LeaseId),
     /// The revision is no longer known. This is the oldest one that is.
     Compacted(Revision),
     /// The revision is in the future. This is the current one.
-    Future(Revision),
+    FutureRevision(Revision),
     /// The request visits too many keys, its result does not fit into a reply, or it deletes more than fits into one
     /// message of a watch.
     TooLarge,
 }
 
-impl fmt::Display for Problem {
+impl fmt::Display for ExecutionError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Problem::Malformed => f.write_str("the bytes are not a request of the store"),
-            Problem::Twice(key) => write!(f, "the request writes \"{}\" twice", key.escape_ascii()),
-            Problem::Missing(key) => write!(f, "\"{}\" does not exist", key.escape_ascii()),
-            Problem::NotANumber(key) => {
+            ExecutionError::Malformed => f.write_str("the bytes are not a request of the store"),
+            ExecutionError::DuplicateKey(key) => write!(f, "the request writes \"{}\" twice", key.escape_ascii()),
+            ExecutionError::KeyNotFound(key) => write!(f, "\"{}\" does not exist", key.escape_ascii()),
+            ExecutionError::NotANumber(key) => {
                 write!(f, "the value of \"{}\" is not a whole number of 64 bits", key.escape_ascii())
             }
-            Problem::Overflow(key) => write!(f, "the sum for \"{}\" is beyond 64 bits", key.escape_ascii()),
-            Problem::NoLease(lease) => write!(f, "lease {lease} has ended or never existed"),
-            Problem::LeaseExists(lease) => write!(f, "lease {lease} exists already"),
-            Problem::Compacted(oldest) => {
+            ExecutionError::Overflow(key) => write!(f, "the sum for \"{}\" is beyond 64 bits", key.escape_ascii()),
+            ExecutionError::LeaseNotFound(lease) => write!(f, "lease {lease} has ended or never existed"),
+            ExecutionError::LeaseExists(lease) => write!(f, "lease {lease} exists already"),
+            ExecutionError::Compacted(oldest) => {
                 write!(f, "that revision is compacted; the oldest one that can be read is {oldest}")
             }
-            Problem::Future(current) => write!(f, "that revision is in the future; the current one is {current}"),
-            Problem::TooLarge => f.write_str(
+            ExecutionError::FutureRevision(current) => {
+                write!(f, "that revision is in the future; the current one is {current}")
+            }
+            ExecutionError::TooLarge => f.write_str(
                 "the request concerns too many keys or bytes at once; divide it, set limits, or read without writing \
                  and in the order of keys",
             ),
@@ -238,19 +240,19 @@ impl fmt::Display for Brief {
     }
 }
 
-impl Item<'_> for Problem {
+impl Codec<'_> for ExecutionError {
     fn encode(&self, out: &mut Vec<u8>) {
         let (tag, key, number): (u8, &[u8], u64) = match self {
-            Problem::Malformed => (0, b"", 0),
-            Problem::Twice(key) => (1, key, 0),
-            Problem::Missing(key) => (2, key, 0),
-            Problem::NotANumber(key) => (3, key, 0),
-            Problem::Overflow(key) => (4, key, 0),
-            Problem::NoLease(lease) => (5, b"", lease.0),
-            Problem::LeaseExists(lease) => (6, b"", lease.0),
-            Problem::Compacted(revision) => (7, b"", revision.0),
-            Problem::Future(revision) => (8, b"", revision.0),
-            Problem::TooLarge => (9, b"", 0),
+            ExecutionError::Malformed => (0, b"", 0),
+            ExecutionError::DuplicateKey(key) => (1, key, 0),
+            ExecutionError::KeyNotFound(key) => (2, key, 0),
+            ExecutionError::NotANumber(key) => (3, key, 0),
+            ExecutionError::Overflow(key) => (4, key, 0),
+            ExecutionError::LeaseNotFound(lease) => (5, b"", lease.0),
+            ExecutionError::LeaseExists(lease) => (6, b"", lease.0),
+            ExecutionError::Compacted(revision) => (7, b"", revision.0),
+            ExecutionError::FutureRevision(revision) => (8, b"", revision.0),
+            ExecutionError::TooLarge => (9, b"", 0),
         };
         out.push(tag);
         push_bytes(out, key);
@@ -260,16 +262,16 @@ impl Item<'_> for Problem {
     fn decode(from: &mut Cursor<'_>) -> Option<Self> {
         let (tag, key, number) = (from.u8()?, Box::from(from.bytes()?), from.u64()?);
         Some(match tag {
-            0 => Problem::Malformed,
-            1 => Problem::Twice(key),
-            2 => Problem::Missing(key),
-            3 => Problem::NotANumber(key),
-            4 => Problem::Overflow(key),
-            5 => Problem::NoLease(LeaseId(number)),
-            6 => Problem::LeaseExists(LeaseId(number)),
-            7 => Problem::Compacted(Revision(number)),
-            8 => Problem::Future(Revision(number)),
-            9 => Problem::TooLarge,
+            0 => ExecutionError::Malformed,
+            1 => ExecutionError::DuplicateKey(key),
+            2 => ExecutionError::KeyNotFound(key),
+            3 => ExecutionError::NotANumber(key),
+            4 => ExecutionError::Overflow(key),
+            5 => ExecutionError::LeaseNotFound(LeaseId(number)),
+            6 => ExecutionError::LeaseExists(LeaseId(number)),
+            7 => ExecutionError::Compacted(Revision(number)),
+            8 => ExecutionError::FutureRevision(Revision(number)),
+            9 => ExecutionError::TooLarge,
             _ => return None,
         })
     }
@@ -288,7 +290,7 @@ impl fmt::Display for BadReply {
 impl core::error::Error for BadReply {}
 
 const OUTCOMES: u8 = 0;
-const PROBLEM: u8 = 1;
+const REFUSED: u8 = 1;
 const BRIEF: u8 = 2;
 
 const FOUND: u8 = 1;
@@ -309,7 +311,7 @@ impl<'a> Reply<'a> {
         let mut from = Cursor::new(bytes);
         let reply = match from.u8() {
             Some(OUTCOMES) => outcomes(&mut from, super::request::DEPTH_MAX).map(Reply::Outcomes),
-            Some(PROBLEM) => Problem::decode(&mut from).map(Reply::Refused),
+            Some(REFUSED) => ExecutionError::decode(&mut from).map(Reply::Refused),
             Some(BRIEF) => brief(&mut from).map(Reply::Brief),
             _ => None,
         };
@@ -329,7 +331,7 @@ fn brief(from: &mut Cursor<'_>) -> Option<Brief> {
 pub(super) fn abridge(reply: &[u8], brief: &mut Vec<u8>) {
     let (done, held) = match Reply::decode(reply).expect("the store wrote it") {
         Reply::Outcomes(outcomes) => {
-            (true, !outcomes.iter().any(|outcome| matches!(outcome, Outcome::Branch { held: false, .. })))
+            (true, !outcomes.iter().any(|outcome| matches!(outcome, OperationReply::Branch { held: false, .. })))
         }
         Reply::Refused(_) | Reply::Brief(Brief::Refused) => (false, false),
         Reply::Brief(Brief::Done { held }) => (true, held),
@@ -338,7 +340,7 @@ pub(super) fn abridge(reply: &[u8], brief: &mut Vec<u8>) {
 }
 
 /// Decodes outcomes up to the end of the bytes. `depth` is how deep branches may still be nested.
-fn outcomes<'a>(from: &mut Cursor<'a>, depth: usize) -> Option<Vec<Outcome<'a>>> {
+fn outcomes<'a>(from: &mut Cursor<'a>, depth: usize) -> Option<Vec<OperationReply<'a>>> {
     let mut outcomes = Vec::new();
     while !from.is_empty() {
         outcomes.push(outcome(from, depth)?);
@@ -346,27 +348,27 @@ fn outcomes<'a>(from: &mut Cursor<'a>, depth: usize) -> Option<Vec<Outcome<'a>>>
     Some(outcomes)
 }
 
-fn outcome<'a>(from: &mut Cursor<'a>, depth: usize) -> Option<Outcome<'a>> {
+fn outcome<'a>(from: &mut Cursor<'a>, depth: usize) -> Option<OperationReply<'a>> {
     Some(match from.u8()? {
-        FOUND => Outcome::Found(found(from)?),
-        WRITTEN => Outcome::Written { previous: list(from)?.items().next() },
-        DELETED => Outcome::Deleted(found(from)?),
-        NUMBER => Outcome::Number(from.u64()?.cast_signed()),
-        NAMED => Outcome::Named(from.bytes()?),
-        BRANCH => Outcome::Branch {
+        FOUND => OperationReply::Found(found(from)?),
+        WRITTEN => OperationReply::Written { previous: list(from)?.items().next() },
+        DELETED => OperationReply::Deleted(found(from)?),
+        NUMBER => OperationReply::Number(from.u64()?.cast_signed()),
+        NAMED => OperationReply::Named(from.bytes()?),
+        BRANCH => OperationReply::Branch {
             held: from.flag()?,
             outcomes: outcomes(&mut Cursor::new(from.bytes()?), depth.checked_sub(1)?)?,
         },
-        GRANTED => Outcome::Granted { lease: LeaseId(from.u64()?), ttl: Span(from.u64()?) },
-        REFRESHED => Outcome::Refreshed(list(from)?),
-        LEASE => Outcome::Lease {
+        GRANTED => OperationReply::Granted { lease: LeaseId(from.u64()?), ttl: Span(from.u64()?) },
+        REFRESHED => OperationReply::Refreshed(list(from)?),
+        LEASE => OperationReply::Lease {
             lease: LeaseId(from.u64()?),
             ttl: Span(from.u64()?),
             left: Span(from.u64()?),
             keys: list(from)?,
         },
-        LEASES => Outcome::Leases { more: from.flag()?, leases: list(from)? },
-        DONE => Outcome::Done,
+        LEASES => OperationReply::Leases { more: from.flag()?, leases: list(from)? },
+        DONE => OperationReply::Done,
         _ => return None,
     })
 }
@@ -375,7 +377,7 @@ fn found<'a>(from: &mut Cursor<'a>) -> Option<Found<'a>> {
     Some(Found { count: from.u64()?, pairs: list(from)?, more: from.flag()?, next: from.bytes()? })
 }
 
-fn list<'a, T: Item<'a>>(from: &mut Cursor<'a>) -> Option<List<'a, T>> {
+fn list<'a, T: Codec<'a>>(from: &mut Cursor<'a>) -> Option<List<'a, T>> {
     Some(List::new(from.bytes()?)).filter(|list| list.is_valid())
 }
 
@@ -400,31 +402,31 @@ impl<'a> Writer<'a> {
     }
 
     /// Replaces everything that was written by the reason for a refusal.
-    pub fn refuse(self, problem: &Problem) {
+    pub fn refuse(self, error: &ExecutionError) {
         self.out.truncate(self.start);
-        self.out.push(PROBLEM);
-        problem.encode(self.out);
+        self.out.push(REFUSED);
+        error.encode(self.out);
     }
 
     /// Takes bytes from what the result may still have.
-    pub fn take_room(&mut self, bytes: usize) -> Result<(), Problem> {
-        self.room = self.room.checked_sub(bytes).ok_or(Problem::TooLarge)?;
+    pub fn take_room(&mut self, bytes: usize) -> Result<(), ExecutionError> {
+        self.room = self.room.checked_sub(bytes).ok_or(ExecutionError::TooLarge)?;
         Ok(())
     }
 
     /// Counts a key that the request looks at.
-    pub fn visit(&mut self) -> Result<(), Problem> {
-        self.visits = self.visits.checked_sub(1).ok_or(Problem::TooLarge)?;
+    pub fn visit(&mut self) -> Result<(), ExecutionError> {
+        self.visits = self.visits.checked_sub(1).ok_or(ExecutionError::TooLarge)?;
         Ok(())
     }
 
     /// Counts deletions whose events have this many bytes.
-    pub fn delete(&mut self, event_bytes: usize) -> Result<(), Problem> {
-        self.deletions = self.deletions.checked_sub(event_bytes).ok_or(Problem::TooLarge)?;
+    pub fn delete(&mut self, event_bytes: usize) -> Result<(), ExecutionError> {
+        self.deletions = self.deletions.checked_sub(event_bytes).ok_or(ExecutionError::TooLarge)?;
         Ok(())
     }
 
-    pub fn written(&mut self, previous: Option<Pair<'_>>) -> Result<(), Problem> {
+    pub fn written(&mut self, previous: Option<Pair<'_>>) -> Result<(), ExecutionError> {
         let Some(pair) = previous else {
             self.out.extend_from_slice(&[WRITTEN, 0, 0, 0, 0]);
             return Ok(());
@@ -469,7 +471,7 @@ impl<'a> Writer<'a> {
         &mut self,
         [lease, ttl, left]: [u64; 3],
         mut keys: impl Iterator<Item = &'k [u8]>,
-    ) -> Result<(), Problem> {
+    ) -> Result<(), ExecutionError> {
         self.out.push(LEASE);
         push_words(self.out, [lease, ttl, left]);
         self.list(|writer| {
@@ -531,12 +533,12 @@ impl PairsWriter<'_, '_> {
     }
 
     /// Counts a key that this range looks at, found or not.
-    pub fn visit(&mut self) -> Result<(), Problem> {
+    pub fn visit(&mut self) -> Result<(), ExecutionError> {
         self.writer.visit()
     }
 
     /// Adds a pair, if it fits into the reply.
-    pub fn push(&mut self, pair: Pair<'_>) -> Result<(), Problem> {
+    pub fn push(&mut self, pair: Pair<'_>) -> Result<(), ExecutionError> {
         self.writer.take_room(pair.encoded_len())?;
         pair.encode(self.writer.out);
         self.count += 1;

@@ -39,7 +39,7 @@
 mod commands;
 mod parser;
 
-use crate::{Brief, List, Operation, Outcome, Reply, paging, request};
+use crate::{Brief, List, Operation, OperationReply, Reply, paging, request};
 use alloc::{
     borrow::Cow,
     format,
@@ -54,15 +54,15 @@ use iosdb_core::{ids::Revision, service::Access};
 
 /// The error for a line that is not a command, with advice. Nothing in the line is executed.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Invalid(pub String);
+pub struct InvalidCommand(pub String);
 
-impl fmt::Display for Invalid {
+impl fmt::Display for InvalidCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Invalid command: {}", self.0)
     }
 }
 
-impl core::error::Error for Invalid {}
+impl core::error::Error for InvalidCommand {}
 
 /// The first part of a result that is longer than one reply.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -74,7 +74,7 @@ pub struct Page {
 }
 
 /// Parses a line, with or without its line end, into a request, and tells whether it only reads.
-pub fn parse_line(line: &str) -> Result<(Access, Bytes), Invalid> {
+pub fn parse_line(line: &str) -> Result<(Access, Bytes), InvalidCommand> {
     let line = line.strip_suffix('\n').unwrap_or(line);
     let line = line.strip_suffix('\r').unwrap_or(line);
     let mut request = Vec::new();
@@ -84,7 +84,7 @@ pub fn parse_line(line: &str) -> Result<(Access, Bytes), Invalid> {
 
 /// Parses one command into a request, and tells whether it only reads. Its words are already separate and may contain
 /// any bytes. None of them is an option.
-pub fn parse_words(words: &[&[u8]]) -> Result<(Access, Bytes), Invalid> {
+pub fn parse_words(words: &[&[u8]]) -> Result<(Access, Bytes), InvalidCommand> {
     let words: Vec<Word<'_>> = words.iter().map(|word| Word { bytes: Cow::Borrowed(*word), is_quoted: true }).collect();
     let mut request = Vec::new();
     commands::push_command(&mut request, &words)?;
@@ -92,12 +92,12 @@ pub fn parse_words(words: &[&[u8]]) -> Result<(Access, Bytes), Invalid> {
 }
 
 /// Splits a line with one command into words, by the same rules, for commands that are no requests.
-pub fn words(line: &str) -> Result<Vec<Vec<u8>>, Invalid> {
+pub fn words(line: &str) -> Result<Vec<Vec<u8>>, InvalidCommand> {
     parser::words(line)
 }
 
-fn finish(request: Vec<u8>) -> Result<(Access, Bytes), Invalid> {
-    let access = request::check(&request).map_err(|error| Invalid(error.to_string()))?;
+fn finish(request: Vec<u8>) -> Result<(Access, Bytes), InvalidCommand> {
+    let access = request::check(&request).map_err(|error| InvalidCommand(error.to_string()))?;
     Ok((access, Bytes::from(request)))
 }
 
@@ -106,7 +106,7 @@ fn finish(request: Vec<u8>) -> Result<(Access, Bytes), Invalid> {
 pub fn format_reply(request: &[u8], reply: &[u8]) -> Result<Vec<u8>, Vec<u8>> {
     let outcomes = match Reply::decode(reply) {
         Ok(Reply::Outcomes(outcomes)) => outcomes,
-        Ok(Reply::Refused(problem)) => return Err(format!("error: {problem}").into_bytes()),
+        Ok(Reply::Refused(error)) => return Err(format!("error: {error}").into_bytes()),
         Ok(Reply::Brief(brief @ Brief::Done { .. })) => return Ok(brief.to_string().into_bytes()),
         Ok(Reply::Brief(brief)) => return Err(format!("error: {brief}").into_bytes()),
         Err(bad) => return Err(format!("error: {bad}").into_bytes()),
@@ -118,10 +118,10 @@ pub fn format_reply(request: &[u8], reply: &[u8]) -> Result<Vec<u8>, Vec<u8>> {
 
 /// If a reply contains only the first part of a range: that part as text, and the request for the rest.
 pub fn page(request: &[u8], revision: Revision, reply: &[u8]) -> Option<Page> {
-    let next = paging::rest(request, revision, reply)?;
+    let next = paging::next_page(request, revision, reply)?;
     let Some(Some(Operation::Range(range))) = List::new(request).into_iter().next() else { return None };
     let Ok(Reply::Outcomes(outcomes)) = Reply::decode(reply) else { return None };
-    let [Outcome::Found(found)] = &outcomes[..] else { return None };
+    let [OperationReply::Found(found)] = &outcomes[..] else { return None };
     Some(Page { text: format_pairs(range.part, found), next })
 }
 

@@ -10,7 +10,7 @@
 
 use crate::{
     Keys, List, Pair,
-    codec::{Cursor, Item, encode_list, push_bytes, push_words},
+    codec::{Codec, Cursor, encode_list, push_bytes, push_words},
     reply::PAIR_MIN,
 };
 use alloc::vec::Vec;
@@ -54,7 +54,7 @@ impl<'a> Watch<'a> {
     }
 }
 
-impl<'a> Item<'a> for Watch<'a> {
+impl<'a> Codec<'a> for Watch<'a> {
     fn encode(&self, out: &mut Vec<u8>) {
         self.keys.encode(out);
         let [previous, no_puts, no_deletes, stale] =
@@ -85,7 +85,7 @@ pub struct Event<'a> {
     pub previous: Option<Pair<'a>>,
 }
 
-impl<'a> Item<'a> for Event<'a> {
+impl<'a> Codec<'a> for Event<'a> {
     fn encode(&self, out: &mut Vec<u8>) {
         push_words(out, [self.revision.0]);
         self.pair.encode(out);

@@ -7,7 +7,7 @@ use iosdb_core::{
     membership::Addresses,
     message::Body,
 };
-use iosdb_store::{Operation, request};
+use iosdb_store::Operation;
 
 /// A directory with a snapshot, changes before and after it, and the keys that the tests expect, as text.
 pub fn directory(level: u32) -> String {
@@ -15,7 +15,7 @@ pub fn directory(level: u32) -> String {
     restart(&mut cluster, level).unwrap();
     let session = cluster.register(N0);
     let put = |sequence, key: &str, value: &str| {
-        let payload = request::encode(&[Operation::put(key.as_bytes(), value.as_bytes())]).unwrap();
+        let payload = iosdb_store::encode(&[Operation::put(key.as_bytes(), value.as_bytes())]).unwrap();
         let (sequence, acked) = (Sequence(sequence), Sequence(0));
         ClientRequest::new(0, Body::Write { session, sequence, acked, timeout: Span::FOREVER, payload })
     };

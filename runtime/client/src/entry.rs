@@ -59,9 +59,9 @@ impl Value {
     }
 
     pub(crate) fn of(pair: Pair<'_>) -> Self {
-        let Pair { value, marks, .. } = pair;
-        let (created, modified) = (marks.created, marks.modified);
-        Self { bytes: value.to_vec(), created, modified, version: marks.version, lease: marks.lease }
+        let Pair { value, metadata, .. } = pair;
+        let (created, modified) = (metadata.created, metadata.modified);
+        Self { bytes: value.to_vec(), created, modified, version: metadata.version, lease: metadata.lease }
     }
 }
 

@@ -1,7 +1,7 @@
 //! The errors of a store, and what each says about the effect of its request.
 
 use iosdb_core::client::{WhyNotDone, WhyUnknown};
-use iosdb_store::{Brief, Problem};
+use iosdb_store::{Brief, ExecutionError};
 use std::{fmt, io};
 
 /// The reason why a call has failed. [`StoreError::effect`] says whether it is safe to retry.
@@ -13,7 +13,7 @@ pub enum StoreError {
     /// No member answered in time. The text lists the connection errors by address.
     Unreachable(String),
     /// The store refused the request, for example because its lease has expired.
-    Refused(Problem),
+    Refused(ExecutionError),
     /// An argument is invalid, so nothing was sent.
     Invalid(String),
     /// A lock, a permit, leadership or a lease was not obtained, for this reason.

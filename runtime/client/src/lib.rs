@@ -54,7 +54,7 @@ pub use iosdb_core::{
     message::Refusal,
 };
 pub use iosdb_store::{
-    Brief, Problem, Relation,
+    Brief, ExecutionError, Relation,
     recipes::{Fence, Leader},
 };
 pub use operator::{ChangeError, Changed, Operator};

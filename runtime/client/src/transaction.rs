@@ -2,7 +2,8 @@
 
 use crate::entry::{Entry, entries, entry};
 use iosdb_core::ids::{LeaseId, Revision};
-use iosdb_store::{self as store, Keys, List, Outcome, Range, Relation, Target, codec::encode_list};
+use iosdb_store as store;
+use iosdb_store::{Keys, List, OperationReply, Range, Relation, Target, encode_list};
 
 /// Conditions, and operations that take effect together. [`Store::commit`](crate::Store::commit) executes it.
 ///
@@ -212,18 +213,18 @@ impl Committed {
     }
 
     /// Returns `None` if the outcome is not that of a transaction.
-    pub(crate) fn of(revision: Revision, outcome: &Outcome<'_>) -> Option<Self> {
-        let Outcome::Branch { held, outcomes } = outcome else { return None };
-        let result = |outcome: &Outcome<'_>| {
+    pub(crate) fn of(revision: Revision, outcome: &OperationReply<'_>) -> Option<Self> {
+        let OperationReply::Branch { held, outcomes } = outcome else { return None };
+        let result = |outcome: &OperationReply<'_>| {
             Some(match outcome {
-                Outcome::Found(found) => OperationResult::Found(entries(found).collect()),
-                Outcome::Written { previous } => OperationResult::Written { previous: previous.map(entry) },
-                Outcome::Deleted(found) => {
+                OperationReply::Found(found) => OperationResult::Found(entries(found).collect()),
+                OperationReply::Written { previous } => OperationResult::Written { previous: previous.map(entry) },
+                OperationReply::Deleted(found) => {
                     OperationResult::Deleted { count: found.count, previous: entries(found).collect() }
                 }
-                Outcome::Number(sum) => OperationResult::Number(*sum),
-                Outcome::Named(key) => OperationResult::Created(key.to_vec()),
-                Outcome::Done => OperationResult::Written { previous: None },
+                OperationReply::Number(sum) => OperationResult::Number(*sum),
+                OperationReply::Named(key) => OperationResult::Created(key.to_vec()),
+                OperationReply::Done => OperationResult::Written { previous: None },
                 other => OperationResult::Nested(Self::of(revision, other)?),
             })
         };

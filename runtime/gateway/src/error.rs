@@ -9,7 +9,7 @@ use iosdb_core::{
     ids::Revision,
     message::{AlarmKind, Refusal},
 };
-use iosdb_store::Problem;
+use iosdb_store::ExecutionError;
 use std::borrow::Cow;
 
 /// The reason why a call has failed.
@@ -94,17 +94,17 @@ pub(crate) const SNAPSHOT_REPLACED: Error =
     Error::new(Unavailable, "a newer snapshot has replaced this one before all of it was read; try again");
 pub(crate) const UNEXPECTED: Error = Error::new(Code::Internal, "the store's answer does not fit the request");
 
-impl From<Problem> for Error {
-    fn from(problem: Problem) -> Self {
+impl From<ExecutionError> for Error {
+    fn from(problem: ExecutionError) -> Self {
         match problem {
-            Problem::Twice(_) => DUPLICATE_KEY,
-            Problem::Missing(_) => KEY_NOT_FOUND,
-            Problem::NoLease(_) => LEASE_NOT_FOUND,
-            Problem::LeaseExists(_) => LEASE_EXISTS,
-            Problem::Compacted(_) => COMPACTED,
-            Problem::Future(_) => FUTURE_REVISION,
-            Problem::TooLarge => TOO_LARGE,
-            Problem::Malformed | Problem::NotANumber(_) | Problem::Overflow(_) => {
+            ExecutionError::DuplicateKey(_) => DUPLICATE_KEY,
+            ExecutionError::KeyNotFound(_) => KEY_NOT_FOUND,
+            ExecutionError::LeaseNotFound(_) => LEASE_NOT_FOUND,
+            ExecutionError::LeaseExists(_) => LEASE_EXISTS,
+            ExecutionError::Compacted(_) => COMPACTED,
+            ExecutionError::FutureRevision(_) => FUTURE_REVISION,
+            ExecutionError::TooLarge => TOO_LARGE,
+            ExecutionError::Malformed | ExecutionError::NotANumber(_) | ExecutionError::Overflow(_) => {
                 Error::with(Code::Internal, problem.to_string())
             }
         }

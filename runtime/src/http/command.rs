@@ -111,7 +111,7 @@ pub(super) fn request(method: &str, path: &str, body: &'static str) -> Request<B
 #[cfg(test)]
 mod tests {
     use super::*;
-    use iosdb_store::{Operation, request::encode};
+    use iosdb_store::{Operation, encode};
 
     fn read(method: &str, path: &str, body: &str) -> Result<(Access, Bytes), u16> {
         let request = request(method, path, "").map(|_| body.to_owned().into());

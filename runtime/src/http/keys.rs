@@ -19,7 +19,7 @@ use bytes::Bytes;
 use http::{HeaderValue, Method, Request};
 use iosdb_core::{ids::Revision, service::Access};
 use iosdb_gateway::percent_decoded;
-use iosdb_store::{Brief, Operation, Outcome, Reply, Transaction, request::encode};
+use iosdb_store::{Brief, Operation, OperationReply, Reply, Transaction, encode};
 
 /// The path before a key's name.
 pub(super) const PREFIX: &str = "/keys/";
@@ -69,8 +69,8 @@ fn check_conditions(request: &Request<Bytes>) -> Result<(), Response> {
 /// The response to a read.
 pub(super) fn value(reply: &Bytes) -> Response {
     match first(reply) {
-        Some(Outcome::Found(found)) => match found.first() {
-            Some(pair) => Response::bytes(reply.slice_ref(pair.value)).with("Ios-Revision", pair.marks.modified),
+        Some(OperationReply::Found(found)) => match found.first() {
+            Some(pair) => Response::bytes(reply.slice_ref(pair.value)).with("Ios-Revision", pair.metadata.modified),
             None => Response::text(404, "key not found"),
         },
         _ => unexpected(),
@@ -80,8 +80,8 @@ pub(super) fn value(reply: &Bytes) -> Response {
 /// The response to a write executed at `revision`, or refused by its condition.
 pub(super) fn written(revision: Revision, reply: &[u8]) -> Response {
     let is_written = match (Reply::decode(reply), first(reply)) {
-        (Ok(Reply::Brief(Brief::Done { held })), _) | (_, Some(Outcome::Branch { held, .. })) => held,
-        (_, Some(Outcome::Written { .. } | Outcome::Deleted(_))) => true,
+        (Ok(Reply::Brief(Brief::Done { held })), _) | (_, Some(OperationReply::Branch { held, .. })) => held,
+        (_, Some(OperationReply::Written { .. } | OperationReply::Deleted(_))) => true,
         _ => return unexpected(),
     };
     match is_written {
@@ -90,7 +90,7 @@ pub(super) fn written(revision: Revision, reply: &[u8]) -> Response {
     }
 }
 
-fn first(reply: &[u8]) -> Option<Outcome<'_>> {
+fn first(reply: &[u8]) -> Option<OperationReply<'_>> {
     match Reply::decode(reply) {
         Ok(Reply::Outcomes(outcomes)) => outcomes.into_iter().next(),
         _ => None,

@@ -3,7 +3,7 @@
 //!
 //! ```
 //! use iosdb_sim::{Request, Simulation};
-//! use iosdb_store::{Operation, Store, request::encode};
+//! use iosdb_store::{Operation, Store, encode};
 //!
 //! // Any `iosdb_core::service::Service` can stand where the store does.
 //! let simulation = Simulation::new(Store::default(), |random| {

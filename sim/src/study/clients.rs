@@ -11,7 +11,7 @@ use iosdb_sim::internals::{
     choice::Stream,
     world::{Call, Class, Handle},
 };
-use iosdb_store::{Operation, request};
+use iosdb_store::Operation;
 
 /// The client deadline, longer than any run.
 const TIMEOUT: Span = Span::secs(3600);
@@ -58,7 +58,7 @@ impl Cluster<'_> {
                 machine: Client::new(vec![member.to_string()], options, seed, Time::ZERO),
                 calls: vec![(member, Call::default())],
                 timer: None,
-                payload: request::encode(&[put]).expect("one operation is a request"),
+                payload: iosdb_store::encode(&[put]).expect("one operation is a request"),
                 begun: (0, Time::ZERO),
             });
             // The first requests come when there is a leader. A refused client would look for a member that accepts its

@@ -5,7 +5,7 @@ use iosdb_core::{
     message::{Body, ClientRequest, ReadMode},
     wire::{Encoder, Framed},
 };
-use iosdb_store::{Operation, request::encode};
+use iosdb_store::{Operation, encode};
 use rustix::net::sockopt::set_socket_linger;
 use std::{
     io::{self, BufReader, ErrorKind, Read, Write},

@@ -28,7 +28,7 @@ use iosdb_client::driver::{ask_status, find_cluster};
 use iosdb_core::{service::Access, time::Span};
 use iosdb_harness::Addresses;
 use iosdb_server::{ClientLimits, Persistence, raise_file_limit};
-use iosdb_store::{Operation, request::encode};
+use iosdb_store::{Operation, encode};
 use serde_json::{Value, json};
 use std::{net::SocketAddr, path::PathBuf};
 

@@ -9,7 +9,7 @@ use iosdb_core::{
     client::{Ask, ClientOptions, OperationId, Outcome, WhyUnknown},
     time::{Span, Time},
 };
-use iosdb_store::{Operation, request::encode};
+use iosdb_store::{Operation, encode};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub const PREFIX: &str = "bench/";

@@ -115,7 +115,7 @@ impl Export<'_> {
             for pair in found_in(&reply).map_err(CopyError::Fatal)?.pairs.items() {
                 keys += 1;
                 has_changed |= self.delete_before(&mut in_etcd, Some(pair.key))?;
-                let lease = pair.marks.lease.0.cast_signed();
+                let lease = pair.metadata.lease.0.cast_signed();
                 let old = in_etcd.page.pop_front_if(|old| old.key == pair.key);
                 if old.is_none_or(|old| old.value != pair.value || old.lease != lease) {
                     let (key, value) = (reply.slice_ref(pair.key), reply.slice_ref(pair.value));

@@ -40,9 +40,9 @@ pub fn line(pair: Pair<'_>, ttl: Option<Span>) -> String {
     insert_bytes(&mut object, "key", pair.key);
     insert_bytes(&mut object, "value", pair.value);
     if let Some(ttl) = ttl
-        && pair.marks.lease != LeaseId::NONE
+        && pair.metadata.lease != LeaseId::NONE
     {
-        object.insert("lease".to_owned(), pair.marks.lease.to_string().into());
+        object.insert("lease".to_owned(), pair.metadata.lease.to_string().into());
         object.insert("ttl_ns".to_owned(), ttl.0.into());
     }
     format!("{}\n", Value::Object(object))

@@ -77,7 +77,7 @@ impl Claim {
     /// The last report, if the claim is held.
     fn holding(&self) -> Option<&Holding> {
         match &self.reported {
-            Some(Report::Held(holding) | Report::InDoubt(holding)) => Some(holding),
+            Some(Report::Held(holding) | Report::Unconfirmed(holding)) => Some(holding),
             _ => None,
         }
     }
@@ -140,7 +140,7 @@ impl Claim {
                 self.end(turn, End::Lost);
             }
             (_, Some(holding)) if self.lease.unconfirmed_at() <= turn.now => {
-                self.report(turn, Report::InDoubt(holding))
+                self.report(turn, Report::Unconfirmed(holding))
             }
             (_, Some(holding)) => self.report(turn, Report::Held(holding)),
             (Some(_), None) => self.end(turn, End::Lost),
@@ -181,7 +181,7 @@ impl Recipe for Claim {
         let change = match &self.reported {
             Some(Report::Ended(_)) => return self.lease.deadline(),
             Some(Report::Held(holding)) => holding.until.min(self.lease.unconfirmed_at()),
-            Some(Report::InDoubt(holding)) => holding.until,
+            Some(Report::Unconfirmed(holding)) => holding.until,
             _ => self.give_up,
         };
         let waiter = self.waiter.as_ref().and_then(Waiter::deadline);

@@ -6,7 +6,7 @@
 //! grant that is executed after it was given up leaves a lease without keys, which ends by itself.
 
 use super::requests::{Answer, Requests, Turn, unexpected};
-use crate::{List, Operation, Problem, codec::encode_list};
+use crate::{ExecutionError, List, Operation, codec::encode_list};
 use alloc::string::{String, ToString};
 use bytes::Bytes;
 use iosdb_core::{
@@ -117,22 +117,22 @@ impl LeaseKeeper {
     pub fn complete(&mut self, turn: &mut Turn, request: OperationId, outcome: &Outcome) -> Result<(), String> {
         let Some((sent, answer)) = self.requests.complete(turn, request, outcome) else { return Ok(()) };
         match (self.stage, answer) {
-            (Stage::Revoke(_), Answer::Done(_, crate::Outcome::Granted { .. }) | Answer::Failed { .. }) => {}
+            (Stage::Revoke(_), Answer::Done(_, crate::OperationReply::Granted { .. }) | Answer::Failed { .. }) => {}
             // It is revoked, has ended before, or cannot be revoked and ends by itself.
             (Stage::Revoke(_) | Stage::Over, _) => self.stage = Stage::Over,
-            (Stage::Grant, Answer::Done(_, crate::Outcome::Granted { ttl, .. })) => self.confirm(sent, ttl),
-            (Stage::Grant, Answer::Refused(Problem::LeaseExists(_))) => self.replace(),
+            (Stage::Grant, Answer::Done(_, crate::OperationReply::Granted { ttl, .. })) => self.confirm(sent, ttl),
+            (Stage::Grant, Answer::Refused(ExecutionError::LeaseExists(_))) => self.replace(),
             (Stage::Grant, Answer::Failed { unknown, .. }) => {
                 if unknown {
                     self.stage = Stage::Refresh;
                 }
             }
-            (Stage::Refresh, Answer::Done(_, crate::Outcome::Refreshed(ttls))) => match ttls.items().next() {
+            (Stage::Refresh, Answer::Done(_, crate::OperationReply::Refreshed(ttls))) => match ttls.items().next() {
                 Some(ttl) if ttl > Span::ZERO => self.confirm(sent, ttl),
                 _ => self.replace(),
             },
             (Stage::Refresh, Answer::Failed { .. }) => {}
-            (_, Answer::Refused(problem)) => return Err(problem.to_string()),
+            (_, Answer::Refused(error)) => return Err(error.to_string()),
             (_, Answer::Fatal(why)) => return Err(why),
             (_, Answer::Done(..)) => return Err(unexpected()),
         }

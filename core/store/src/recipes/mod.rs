@@ -105,7 +105,7 @@ pub enum Report {
     /// It is held until this time. Repeated with each refresh.
     Held(Holding),
     /// It is still held, but a refresh was not answered for a third of the time to live.
-    InDoubt(Holding),
+    Unconfirmed(Holding),
     /// A request has failed and is repeated.
     Repeating { why: String },
     /// The value in the claim's key was replaced, at this revision.

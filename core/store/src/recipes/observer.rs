@@ -29,14 +29,14 @@ pub struct Leader {
 impl Leader {
     /// The leader of the election `name` whose oldest key is `pair`. A key without a lease is other data, and an error.
     pub fn of(name: &[u8], pair: &Pair<'_>) -> Result<Self, String> {
-        if pair.marks.lease == LeaseId::NONE {
+        if pair.metadata.lease == LeaseId::NONE {
             return Err(name_in_use(name, pair.key));
         }
         Ok(Self::unchecked(pair))
     }
 
     fn unchecked(pair: &Pair<'_>) -> Self {
-        let fence = Fence { key: Bytes::copy_from_slice(pair.key), token: pair.marks.created };
+        let fence = Fence { key: Bytes::copy_from_slice(pair.key), token: pair.metadata.created };
         Self { fence, value: Bytes::copy_from_slice(pair.value) }
     }
 }
@@ -90,7 +90,7 @@ impl Observer {
     fn complete(&mut self, turn: &mut Turn, answer: Answer<'_>) {
         let failure = match answer {
             Answer::Failed { .. } => return,
-            Answer::Done(revision, crate::Outcome::Found(found)) => {
+            Answer::Done(revision, crate::OperationReply::Found(found)) => {
                 let name = &self.prefix[..self.prefix.len() - 1];
                 let leader =
                     |pair| if self.accepts_any_key { Ok(Leader::unchecked(&pair)) } else { Leader::of(name, &pair) };
@@ -100,7 +100,7 @@ impl Observer {
                 }
             }
             Answer::Done(..) => unexpected(),
-            Answer::Refused(problem) => problem.to_string(),
+            Answer::Refused(error) => error.to_string(),
             Answer::Fatal(why) => why,
         };
         self.end(turn, End::Failed(failure));

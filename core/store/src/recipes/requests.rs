@@ -1,7 +1,7 @@
 //! The requests and the watch of a recipe: one at a time, with outcomes sorted by their meaning to recipes.
 
 use super::{RecipeOutput, Report};
-use crate::{Brief, Problem, Reply, Watch};
+use crate::{Brief, ExecutionError, Reply, Watch};
 use alloc::{
     string::{String, ToString},
     vec::Vec,
@@ -143,9 +143,9 @@ pub(super) const READ: Ask = Ask::Read(ReadMode::Leader);
 /// What an outcome means to a recipe.
 #[derive(Debug)]
 pub(super) enum Answer<'a> {
-    Done(Revision, crate::Outcome<'a>),
+    Done(Revision, crate::OperationReply<'a>),
     /// The store refused the request, which changed nothing.
-    Refused(Problem),
+    Refused(ExecutionError),
     /// The request can be repeated. Unless the outcome is `unknown`, it did not take effect.
     Failed {
         unknown: bool,
@@ -160,7 +160,7 @@ impl<'a> Answer<'a> {
         match outcome {
             Outcome::Done { revision, reply } => match Reply::decode(reply) {
                 Ok(Reply::Outcomes(mut outcomes)) if outcomes.len() == 1 => Answer::Done(*revision, outcomes.remove(0)),
-                Ok(Reply::Refused(problem)) => Answer::Refused(problem),
+                Ok(Reply::Refused(error)) => Answer::Refused(error),
                 // The results are lost. A repetition finds the state that the request has left.
                 Ok(Reply::Brief(brief)) => Answer::Failed { unknown: brief != Brief::Refused, why: brief.to_string() },
                 _ => Answer::Fatal(unexpected()),

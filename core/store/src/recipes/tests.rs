@@ -191,7 +191,7 @@ fn text(output: &RecipeOutput) -> String {
         }
         RecipeOutput::EndWatch { .. } => "end the watch".to_string(),
         RecipeOutput::Report(Report::Held(holding)) => format!("held until {}{}", holding.until, fence(holding)),
-        RecipeOutput::Report(Report::InDoubt(holding)) => {
+        RecipeOutput::Report(Report::Unconfirmed(holding)) => {
             format!("unconfirmed until {}{}", holding.until, fence(holding))
         }
         RecipeOutput::Report(Report::Leader(Some(leader))) => {
@@ -409,7 +409,7 @@ fn a_waiter_whose_lease_has_ended_queues_again() {
     for seed in 1..=2 {
         rig.start(claim(Some(Target::lock("lock")), seed)).settle(seed as usize - 1);
     }
-    let lease = rig.store.iter().max_by_key(|pair| pair.marks.created).unwrap().marks.lease;
+    let lease = rig.store.iter().max_by_key(|pair| pair.metadata.created).unwrap().metadata.lease;
     rig.change(Operation::Revoke { lease }).clear();
     rig.wake(1).settle(1).check(expect![[r#"
         > b wakes at 3s

@@ -17,7 +17,7 @@ use super::{
     requests::{ATTEMPT_TIMEOUT, Answer, READ, Requests, Turn, Watcher, unexpected},
 };
 use crate::{
-    Attach, By, Compare, Event, Found, Keys, List, Operation, Order, Pair, Part, Problem, Put, Range, Relation,
+    Attach, By, Compare, Event, ExecutionError, Found, Keys, List, Operation, Order, Pair, Part, Put, Range, Relation,
     Transaction, Watch, codec::encode_list,
 };
 use alloc::{
@@ -149,13 +149,13 @@ struct OwnKey {
 
 impl OwnKey {
     fn new(pair: &Pair<'_>, value: Bytes) -> Self {
-        let fence = Fence { key: Bytes::copy_from_slice(pair.key), token: pair.marks.created };
-        let modified = pair.marks.modified;
+        let fence = Fence { key: Bytes::copy_from_slice(pair.key), token: pair.metadata.created };
+        let modified = pair.metadata.modified;
         Self { fence, value, modified, has_turn: false, is_stale: true, has_unknown_write: false, refused: None }
     }
 
     fn is(&self, pair: &Pair<'_>) -> bool {
-        (&self.fence.key[..], self.fence.token) == (pair.key, pair.marks.created)
+        (&self.fence.key[..], self.fence.token) == (pair.key, pair.metadata.created)
     }
 }
 
@@ -314,24 +314,24 @@ impl Waiter {
             return Ok(());
         }
         let (revision, outcomes) = match answer {
-            Answer::Done(revision, crate::Outcome::Branch { outcomes, .. }) => (revision, outcomes),
+            Answer::Done(revision, crate::OperationReply::Branch { outcomes, .. }) => (revision, outcomes),
             Answer::Done(revision, outcome) => (revision, vec![outcome]),
             Answer::Failed { unknown, .. } => {
                 self.own.iter_mut().for_each(|own| own.has_unknown_write |= unknown);
                 self.has_unknown_entry |= unknown && task == Task::Enter;
                 return Ok(());
             }
-            Answer::Refused(Problem::NoLease(_)) => return Err(WaitError::LeaseEnded),
-            Answer::Refused(problem) => return Err(WaitError::Fatal(problem.to_string())),
+            Answer::Refused(ExecutionError::LeaseNotFound(_)) => return Err(WaitError::LeaseEnded),
+            Answer::Refused(error) => return Err(WaitError::Fatal(error.to_string())),
             Answer::Fatal(why) => return Err(WaitError::Fatal(why)),
         };
         match (task, &outcomes[..], &mut self.own) {
-            (Task::Read, [crate::Outcome::Found(queue)], _) => return self.read_queue(turn, revision, queue),
-            (Task::Enter, [crate::Outcome::Written { .. }, crate::Outcome::Found(queue)], own) => {
+            (Task::Read, [crate::OperationReply::Found(queue)], _) => return self.read_queue(turn, revision, queue),
+            (Task::Enter, [crate::OperationReply::Written { .. }, crate::OperationReply::Found(queue)], own) => {
                 *own = queue.first().map(|newest| OwnKey::new(&newest, value));
                 return self.read_queue(turn, revision, queue);
             }
-            (Task::Proclaim, [crate::Outcome::Written { .. }], Some(own)) => {
+            (Task::Proclaim, [crate::OperationReply::Written { .. }], Some(own)) => {
                 (own.value, own.modified, own.has_unknown_write) = (value, revision, false);
                 turn.report(match own.refused.take() {
                     Some((_, why)) => Report::NotProclaimed { why },
@@ -339,7 +339,7 @@ impl Waiter {
                 });
             }
             // An earlier attempt has taken effect, or the key is not this claim's any more.
-            (_, [crate::Outcome::Found(found)], _) => self.read_own(turn, found, &value),
+            (_, [crate::OperationReply::Found(found)], _) => self.read_own(turn, found, &value),
             _ => return Err(WaitError::Fatal(unexpected())),
         }
         Ok(())
@@ -395,7 +395,7 @@ impl Waiter {
             return Ok(());
         }
         let checked = || queue.pairs.items().filter(|_| !self.has_rules_of_etcd);
-        if let Some(pair) = checked().find(|pair| pair.marks.lease == LeaseId::NONE) {
+        if let Some(pair) = checked().find(|pair| pair.metadata.lease == LeaseId::NONE) {
             return Err(WaitError::Fatal(name_in_use(&self.target.name, pair.key)));
         }
         let is_disputed = checked().any(|pair| self.target.other_permits(pair.key).is_some());

@@ -1,6 +1,6 @@
 //! The arguments of ranges and puts: intervals of keys, orders, filters and leases.
 
-use crate::codec::{Cursor, Item, push_bytes, push_words};
+use crate::codec::{Codec, Cursor, push_bytes, push_words};
 use alloc::vec::Vec;
 use iosdb_core::ids::{LeaseId, Revision};
 
@@ -63,7 +63,7 @@ impl<'a> Keys<'a> {
     }
 }
 
-impl<'a> Item<'a> for Keys<'a> {
+impl<'a> Codec<'a> for Keys<'a> {
     fn encode(&self, out: &mut Vec<u8>) {
         match *self {
             Keys::One(key) => {
@@ -198,7 +198,7 @@ pub(super) fn flags<const N: usize>(conditions: [(u8, bool); N]) -> u8 {
     conditions.iter().filter(|(_, holds)| *holds).fold(0, |flags, (flag, _)| flags | flag)
 }
 
-impl<'a> Item<'a> for Range<'a> {
+impl<'a> Codec<'a> for Range<'a> {
     fn encode(&self, out: &mut Vec<u8>) {
         use range_flags::{AT, COUNT, CREATED, KEYS, LIMIT, MODIFIED, ORDER};
         let Range { keys, at, limit, order, part, modified, created } = *self;
@@ -261,7 +261,7 @@ impl<'a> Item<'a> for Range<'a> {
     }
 }
 
-impl<'a> Item<'a> for Put<'a> {
+impl<'a> Codec<'a> for Put<'a> {
     fn encode(&self, out: &mut Vec<u8>) {
         use put_flags::{KEEP_LEASE, LEASE, PREVIOUS, VALUE};
         let Put { key, value, lease, previous } = *self;

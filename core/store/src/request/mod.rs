@@ -11,7 +11,7 @@ pub use arguments::{Attach, By, Keys, Order, Part, Put, Range};
 pub use operation::{Operation, is_refresh};
 pub use transaction::{Compare, Relation, Target, Transaction};
 
-use crate::codec::{Item, List};
+use crate::codec::{Codec, List};
 use alloc::{collections::BTreeSet, vec::Vec};
 use bytes::Bytes;
 use core::fmt;

@@ -25,7 +25,7 @@
 //! which optional fields follow.
 
 use super::{Attach, Compare, Keys, Part, Put, Range, arguments::flags};
-use crate::codec::{Cursor, Item, List, push_bytes, push_numbers, push_words};
+use crate::codec::{Codec, Cursor, List, push_bytes, push_numbers, push_words};
 use alloc::vec::Vec;
 use iosdb_core::{
     ids::{LeaseId, Revision},
@@ -235,7 +235,7 @@ mod delete_flags {
     pub const ALL: u8 = 3;
 }
 
-impl<'a> Item<'a> for Operation<'a> {
+impl<'a> Codec<'a> for Operation<'a> {
     fn encode(&self, out: &mut Vec<u8>) {
         match *self {
             Operation::Range(range) => {

@@ -1,7 +1,7 @@
 //! Conditions of transactions, and a builder for them.
 
 use super::{Keys, Operation, Part, Range};
-use crate::codec::{Cursor, Item, List, push_bytes, push_numbers};
+use crate::codec::{Codec, Cursor, List, push_bytes, push_numbers};
 use alloc::vec::Vec;
 use iosdb_core::ids::{LeaseId, Revision};
 
@@ -50,7 +50,7 @@ impl<'a> Compare<'a> {
     }
 }
 
-impl<'a> Item<'a> for Compare<'a> {
+impl<'a> Codec<'a> for Compare<'a> {
     fn encode(&self, out: &mut Vec<u8>) {
         self.keys.encode(out);
         out.push(self.relation as u8);

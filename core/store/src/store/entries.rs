@@ -181,7 +181,7 @@ impl Eq for Entries {}
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Marks, store::Position};
+    use crate::{Metadata, store::Position};
     use alloc::{boxed::Box, format, string::String};
     use iosdb_core::ids::Revision;
     use rand_chacha::{
@@ -190,8 +190,8 @@ mod tests {
     };
 
     fn entry(key: &str, version: u64) -> Entry {
-        let marks = Marks { created: Revision(1), modified: Revision(1), version, ..Marks::default() };
-        Entry::new(xxh3_64(key.as_bytes()), Box::from(version.to_le_bytes()), marks, Position::NONE)
+        let metadata = Metadata { created: Revision(1), modified: Revision(1), version, ..Metadata::default() };
+        Entry::new(xxh3_64(key.as_bytes()), Box::from(version.to_le_bytes()), metadata, Position::NONE)
     }
 
     /// Random insertions, changes and removals must have the same result as in a plain map.
@@ -212,7 +212,7 @@ mod tests {
                     entries.remove(&Key::new(key.as_bytes()));
                 }
                 (_, Some((_, found))) => {
-                    assert_eq!(found.marks.version, map[&key]);
+                    assert_eq!(found.metadata.version, map[&key]);
                     *found = entry(&key, version);
                     map.insert(key, version);
                 }
@@ -230,10 +230,10 @@ mod tests {
             map.len(),
             "removed entries leave nothing behind"
         );
-        let held = |(key, entry): (&Key, &Entry)| (key.as_slice().to_vec(), entry.marks.version);
+        let held = |(key, entry): (&Key, &Entry)| (key.as_slice().to_vec(), entry.metadata.version);
         let expected: Vec<_> = map.iter().map(|(key, version)| (key.clone().into_bytes(), *version)).collect();
         assert_eq!(entries.range(Bound::Unbounded).map(held).collect::<Vec<_>>(), expected);
-        assert!(expected.iter().all(|(key, version)| entries.get(key).unwrap().marks.version == *version));
+        assert!(expected.iter().all(|(key, version)| entries.get(key).unwrap().metadata.version == *version));
         assert_eq!(entries.last_key().unwrap().as_slice(), expected.last().unwrap().0);
     }
 
@@ -251,7 +251,7 @@ mod tests {
         entries.hints.truncate(1);
         assert!(hinted(&entries) <= BUCKET_SIZE);
         for key in &keys {
-            assert_eq!(entries.get_mut(key.as_bytes(), xxh3_64(key.as_bytes())).unwrap().1.marks.version, 7);
+            assert_eq!(entries.get_mut(key.as_bytes(), xxh3_64(key.as_bytes())).unwrap().1.metadata.version, 7);
             assert!(entries.hinted(key.as_bytes(), xxh3_64(key.as_bytes())).is_some(), "now it is the latest");
         }
         assert_eq!(hinted(&entries), BUCKET_SIZE);

@@ -4,7 +4,7 @@ use super::{
     Store,
     history::{After, Change, Position},
 };
-use crate::{Event, Marks, Pair, REPLY_MAX, Watch, codec::Item};
+use crate::{Event, Metadata, Pair, REPLY_MAX, Watch, codec::Codec};
 use alloc::vec::Vec;
 use iosdb_core::{
     ids::{LeaseId, Revision},
@@ -56,16 +56,16 @@ impl Store {
             After::Replaced(entry) => Some(entry),
             After::Current => Some(self.entries.get(key).expect("the key was not changed again")),
         };
-        let deleted = Marks { modified: change.revision, lease: LeaseId::NONE, ..Marks::default() };
+        let deleted = Metadata { modified: change.revision, lease: LeaseId::NONE, ..Metadata::default() };
         let mut before = change.before.as_ref().filter(|_| watch.previous);
-        if before.is_some_and(|entry| entry.marks.modified == change.revision) {
+        if before.is_some_and(|entry| entry.metadata.modified == change.revision) {
             // The same request has written it, so no client has seen it. As in etcd, the entry before that counts.
             let first = self.history.first_after(Revision(change.revision.0 - 1), position);
             before = first.and_then(|first| first.before.as_ref());
         }
         Event {
             revision: change.revision,
-            pair: after.map_or(Pair { key, value: b"", marks: deleted }, |entry| entry.pair(key)),
+            pair: after.map_or(Pair { key, value: b"", metadata: deleted }, |entry| entry.pair(key)),
             deleted: change.deletes,
             previous: before.map(|entry| entry.pair(key)),
         }

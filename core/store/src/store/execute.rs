@@ -9,7 +9,8 @@ use super::{
     read::Need,
 };
 use crate::{
-    Attach, Keys, List, Marks, Operation, Problem, Put, reply::Writer, request::RAISED_MAX, watch::deletion_bytes,
+    Attach, ExecutionError, Keys, List, Metadata, Operation, Put, reply::Writer, request::RAISED_MAX,
+    watch::deletion_bytes,
 };
 use alloc::{boxed::Box, format, string::ToString, vec::Vec};
 use core::mem;
@@ -42,9 +43,9 @@ impl Store {
             Execution { at, revision: Revision(self.revision.0 + 1), operations: 0, may_rewrite: false };
         let mut writer = Writer::new(reply);
         let result = self.run(&mut execution, List::new(request), &mut writer);
-        if let Err(problem) = result {
+        if let Err(error) = result {
             self.undo(start);
-            writer.refuse(&problem);
+            writer.refuse(&error);
         }
         self.end_changes(start, execution.revision);
     }
@@ -62,10 +63,10 @@ impl Store {
         execution: &mut Execution<'_>,
         operations: List<'_, Operation<'_>>,
         writer: &mut Writer<'_>,
-    ) -> Result<(), Problem> {
+    ) -> Result<(), ExecutionError> {
         for operation in operations {
             execution.operations += 1;
-            match operation.ok_or(Problem::Malformed)? {
+            match operation.ok_or(ExecutionError::Malformed)? {
                 Operation::Put(put) => self.put(execution, put, writer)?,
                 Operation::If { compares, then, otherwise } => {
                     let held = self.hold(compares, writer)?;
@@ -89,21 +90,21 @@ impl Store {
                     writer.refreshed(leases.into_iter().flatten().map(refresh));
                 }
                 Operation::Revoke { lease } => {
-                    self.leases.expiry(lease, self.log_time).ok_or(Problem::NoLease(lease))?;
+                    self.leases.expiry(lease, self.log_time).ok_or(ExecutionError::LeaseNotFound(lease))?;
                     self.end_lease(lease, execution.revision);
                     writer.done();
                 }
                 Operation::Compact { revision } => {
                     if revision > self.revision {
-                        return Err(Problem::Future(self.revision));
+                        return Err(ExecutionError::FutureRevision(self.revision));
                     }
                     if revision <= self.history.compacted() {
-                        return Err(Problem::Compacted(self.history.compacted()));
+                        return Err(ExecutionError::Compacted(self.history.compacted()));
                     }
                     self.history.compact(revision);
                     writer.done();
                 }
-                Operation::Raise { revision } if revision > RAISED_MAX => return Err(Problem::Malformed),
+                Operation::Raise { revision } if revision > RAISED_MAX => return Err(ExecutionError::Malformed),
                 Operation::Raise { revision } => {
                     self.revision = self.revision.max(revision);
                     writer.done();
@@ -113,7 +114,7 @@ impl Store {
                     writer.done();
                 }
                 Operation::Alarm { alarm, is_active } => {
-                    self.set_alarm(alarm, is_active).ok_or(Problem::TooLarge)?;
+                    self.set_alarm(alarm, is_active).ok_or(ExecutionError::TooLarge)?;
                     writer.done();
                 }
                 read => self.read(read, Need::All, writer)?,
@@ -122,7 +123,7 @@ impl Store {
         Ok(())
     }
 
-    fn put(&mut self, execution: &Execution<'_>, put: Put<'_>, writer: &mut Writer<'_>) -> Result<(), Problem> {
+    fn put(&mut self, execution: &Execution<'_>, put: Put<'_>, writer: &mut Writer<'_>) -> Result<(), ExecutionError> {
         let Put { key, value, lease, previous } = put;
         if let Some(value) = value
             && !previous
@@ -137,47 +138,53 @@ impl Store {
                 writer.take_room(entry.value.len())?;
                 &*entry.value
             }
-            (None, None) => return Err(Problem::Missing(Box::from(key))),
+            (None, None) => return Err(ExecutionError::KeyNotFound(Box::from(key))),
         };
         self.write(execution, key, kept, lease)?;
         writer.written(before.as_ref().filter(|_| previous).map(|entry| entry.pair(key)))
     }
 
     /// Writes the value of a key, and records the change.
-    fn write(&mut self, execution: &Execution<'_>, key: &[u8], value: &[u8], lease: Attach) -> Result<(), Problem> {
+    fn write(
+        &mut self,
+        execution: &Execution<'_>,
+        key: &[u8],
+        value: &[u8],
+        lease: Attach,
+    ) -> Result<(), ExecutionError> {
         let modified = execution.revision;
         let change = self.history.end();
         if let Attach::To(lease) = lease
             && lease != LeaseId::NONE
         {
-            self.leases.expiry(lease, self.log_time).ok_or(Problem::NoLease(lease))?;
+            self.leases.expiry(lease, self.log_time).ok_or(ExecutionError::LeaseNotFound(lease))?;
             if !self.leases.has_room(lease, key) {
-                return Err(Problem::TooLarge);
+                return Err(ExecutionError::TooLarge);
             }
         }
         let key_hash = xxh3_64(key);
         let Some((stored, entry)) = self.entries.get_mut(key, key_hash) else {
             let key = Key::new(key);
             if self.history.deleted_at(&key) == Some(modified) && !execution.may_rewrite {
-                return Err(Problem::Twice(Box::from(key.as_slice())));
+                return Err(ExecutionError::DuplicateKey(Box::from(key.as_slice())));
             }
-            let Attach::To(lease) = lease else { return Err(Problem::Missing(Box::from(key.as_slice()))) };
-            let marks = Marks { created: modified, modified, version: 1, lease };
-            self.create(key.clone(), key_hash, Entry::new(key_hash, Box::from(value), marks, change));
+            let Attach::To(lease) = lease else { return Err(ExecutionError::KeyNotFound(Box::from(key.as_slice()))) };
+            let metadata = Metadata { created: modified, modified, version: 1, lease };
+            self.create(key.clone(), key_hash, Entry::new(key_hash, Box::from(value), metadata, change));
             self.history.push(modified, key, None, false);
             return Ok(());
         };
-        if entry.marks.modified == modified && !execution.may_rewrite {
-            return Err(Problem::Twice(Box::from(key)));
+        if entry.metadata.modified == modified && !execution.may_rewrite {
+            return Err(ExecutionError::DuplicateKey(Box::from(key)));
         }
         // The same as `replace`, without another search for the key.
         let key = stored.clone();
         if let Some(taking) = &mut self.taking {
             taking.entries.keep(&key, || Some(entry.clone()));
         }
-        let lease = if let Attach::To(lease) = lease { lease } else { entry.marks.lease };
-        let marks = Marks { modified, version: entry.marks.version + 1, lease, ..entry.marks };
-        let before = mem::replace(entry, Entry::new(key_hash, Box::from(value), marks, change));
+        let lease = if let Attach::To(lease) = lease { lease } else { entry.metadata.lease };
+        let metadata = Metadata { modified, version: entry.metadata.version + 1, lease, ..entry.metadata };
+        let before = mem::replace(entry, Entry::new(key_hash, Box::from(value), metadata, change));
         self.sum = self.sum.wrapping_add(entry.hash);
         self.bytes += entry.weight(&key);
         self.reserved_bytes += entry.reserved_weight(&key);
@@ -193,12 +200,12 @@ impl Store {
         limit: u32,
         previous: bool,
         writer: &mut Writer<'_>,
-    ) -> Result<(), Problem> {
+    ) -> Result<(), ExecutionError> {
         let mut deleted = Vec::new();
         let mut next = None;
         for (key, entry) in self.entries_at(keys, Revision(u64::MAX)) {
-            if entry.is_some_and(|entry| entry.marks.modified == execution.revision) && !execution.may_rewrite {
-                return Err(Problem::Twice(Box::from(key.as_slice())));
+            if entry.is_some_and(|entry| entry.metadata.modified == execution.revision) && !execution.may_rewrite {
+                return Err(ExecutionError::DuplicateKey(Box::from(key.as_slice())));
             }
             if deleted.len() == limit as usize {
                 next = Some(key.clone());
@@ -230,16 +237,16 @@ impl Store {
         key: &[u8],
         by: i64,
         writer: &mut Writer<'_>,
-    ) -> Result<(), Problem> {
+    ) -> Result<(), ExecutionError> {
         let (number, lease) = match self.entries.get(key) {
             None => (0, Attach::To(LeaseId::NONE)),
             Some(entry) => {
                 let text = str::from_utf8(&entry.value).ok();
                 let number = text.and_then(|text| text.parse::<i64>().ok());
-                (number.ok_or_else(|| Problem::NotANumber(Box::from(key)))?, Attach::Keep)
+                (number.ok_or_else(|| ExecutionError::NotANumber(Box::from(key)))?, Attach::Keep)
             }
         };
-        let sum = number.checked_add(by).ok_or_else(|| Problem::Overflow(Box::from(key)))?;
+        let sum = number.checked_add(by).ok_or_else(|| ExecutionError::Overflow(Box::from(key)))?;
         self.write(execution, key, sum.to_string().as_bytes(), lease)?;
         writer.number(sum);
         Ok(())
@@ -273,9 +280,9 @@ impl Store {
         lease: LeaseId,
         ttl: Span,
         writer: &mut Writer<'_>,
-    ) -> Result<(), Problem> {
+    ) -> Result<(), ExecutionError> {
         if self.leases.exists(lease) {
-            return Err(Problem::LeaseExists(lease));
+            return Err(ExecutionError::LeaseExists(lease));
         }
         let ttl = ttl.clamp(TTL_MIN, TTL_MAX);
         let lease = if lease == LeaseId::NONE { self.new_lease(execution.at) } else { lease };

@@ -17,7 +17,7 @@ pub use leases::{TTL_MAX, TTL_MIN};
 pub(crate) use snapshot::{is_change, is_head};
 
 use crate::{
-    Keys, List, Marks, Operation, Pair, Watch, is_refresh,
+    Keys, List, Metadata, Operation, Pair, Watch, is_refresh,
     reply::{self, Writer},
     request,
 };
@@ -95,7 +95,7 @@ pub struct Store {
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Entry {
     value: Box<[u8]>,
-    marks: Marks,
+    metadata: Metadata,
     /// The change that wrote it.
     change: Position,
     /// Hash of the key and the whole entry.
@@ -103,20 +103,20 @@ struct Entry {
 }
 
 impl Entry {
-    fn new(key_hash: u64, value: Box<[u8]>, marks: Marks, change: Position) -> Self {
-        let Marks { created, modified, version, lease } = marks;
+    fn new(key_hash: u64, value: Box<[u8]>, metadata: Metadata, change: Position) -> Self {
+        let Metadata { created, modified, version, lease } = metadata;
         let words = hash_words([key_hash, created.0, modified.0, version, lease.0, change.0]);
         let hash = xxh3_64_with_seed(&value, words);
-        Self { value, marks, change, hash }
+        Self { value, metadata, change, hash }
     }
 
     fn weight(&self, key: &Key) -> u64 {
-        let attached = if self.marks.lease == LeaseId::NONE { 0 } else { ATTACHED_BYTES };
+        let attached = if self.metadata.lease == LeaseId::NONE { 0 } else { ATTACHED_BYTES };
         ENTRY_BYTES + attached + (key.as_slice().len() + self.value.len()) as u64
     }
 
     fn pair<'a>(&'a self, key: &'a [u8]) -> Pair<'a> {
-        Pair { key, value: &self.value, marks: self.marks }
+        Pair { key, value: &self.value, metadata: self.metadata }
     }
 }
 
@@ -160,8 +160,8 @@ impl Store {
     }
 
     /// A key with its value.
-    pub fn get(&self, key: &[u8]) -> Option<(&[u8], Marks)> {
-        self.entries.get(key).map(|entry| (&*entry.value, entry.marks))
+    pub fn get(&self, key: &[u8]) -> Option<(&[u8], Metadata)> {
+        self.entries.get(key).map(|entry| (&*entry.value, entry.metadata))
     }
 
     /// All keys in order.
@@ -179,7 +179,7 @@ impl Store {
         self.sum = self.sum.wrapping_add(entry.hash);
         self.bytes += entry.weight(&key);
         self.reserved_bytes += entry.reserved_weight(&key);
-        self.leases.move_key(&key, LeaseId::NONE, entry.marks.lease);
+        self.leases.move_key(&key, LeaseId::NONE, entry.metadata.lease);
         self.entries.insert(key, key_hash, entry);
     }
 
@@ -196,7 +196,7 @@ impl Store {
         self.sum = self.sum.wrapping_add(entry.hash);
         self.bytes += entry.weight(key);
         self.reserved_bytes += entry.reserved_weight(key);
-        let lease = entry.marks.lease;
+        let lease = entry.metadata.lease;
         let before = mem::replace(found, entry);
         self.forget(key, &before, lease);
         Some(before)
@@ -217,14 +217,16 @@ impl Store {
         self.sum = self.sum.wrapping_sub(before.hash);
         self.bytes -= before.weight(key);
         self.reserved_bytes -= before.reserved_weight(key);
-        self.leases.move_key(key, before.marks.lease, lease);
+        self.leases.move_key(key, before.metadata.lease, lease);
     }
 
     #[cfg(test)]
     fn fingerprint_from_scratch(&self) -> u64 {
         let hashes = self.entries.range(core::ops::Bound::Unbounded).map(|(key, entry)| {
-            assert!(entry.marks.lease == LeaseId::NONE || self.leases.keys(entry.marks.lease).any(|held| held == key));
-            Entry::new(xxh3_64(key.as_slice()), entry.value.clone(), entry.marks, entry.change).hash
+            assert!(
+                entry.metadata.lease == LeaseId::NONE || self.leases.keys(entry.metadata.lease).any(|held| held == key)
+            );
+            Entry::new(xxh3_64(key.as_slice()), entry.value.clone(), entry.metadata, entry.change).hash
         });
         Self { sum: hashes.fold(0, u64::wrapping_add), ..self.clone() }.fingerprint()
     }
@@ -264,8 +266,8 @@ impl Service for Store {
 
     fn query(&self, request: &[u8], reply: &mut Vec<u8>) {
         let mut writer = Writer::new(reply);
-        if let Err(problem) = self.read_all(List::new(request), &mut writer) {
-            writer.refuse(&problem);
+        if let Err(error) = self.read_all(List::new(request), &mut writer) {
+            writer.refuse(&error);
         }
     }
 

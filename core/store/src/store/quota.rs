@@ -117,7 +117,7 @@ impl Entry {
     /// The part of its weight that counts against the reserve.
     pub(super) fn reserved_weight(&self, key: &Key) -> u64 {
         let is_short = key.as_slice().len() + self.value.len() <= RESERVED_ENTRY_MAX;
-        if self.marks.lease != LeaseId::NONE && is_short { self.weight(key) } else { 0 }
+        if self.metadata.lease != LeaseId::NONE && is_short { self.weight(key) } else { 0 }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::{Entry, Store, key::Key};
 use crate::{
-    By, Compare, Keys, List, Marks, Operation, Order, Part, Problem, Range, Relation, Target,
+    By, Compare, ExecutionError, Keys, List, Metadata, Operation, Order, Part, Range, Relation, Target,
     reply::{REQUEST_VISITED_MAX, Writer},
 };
 use alloc::vec::Vec;
@@ -24,9 +24,13 @@ pub(super) enum Need {
 
 impl Store {
     /// Evaluates a request that only reads.
-    pub(super) fn read_all(&self, operations: List<'_, Operation<'_>>, writer: &mut Writer<'_>) -> Result<(), Problem> {
+    pub(super) fn read_all(
+        &self,
+        operations: List<'_, Operation<'_>>,
+        writer: &mut Writer<'_>,
+    ) -> Result<(), ExecutionError> {
         for operation in operations {
-            match operation.ok_or(Problem::Malformed)? {
+            match operation.ok_or(ExecutionError::Malformed)? {
                 Operation::If { compares, then, otherwise } => {
                     let held = self.hold(compares, writer)?;
                     writer.branch(held, |writer| self.read_all(if held { then } else { otherwise }, writer))?;
@@ -38,11 +42,16 @@ impl Store {
     }
 
     /// Evaluates one operation that only reads and is not a transaction.
-    pub(super) fn read(&self, operation: Operation<'_>, need: Need, writer: &mut Writer<'_>) -> Result<(), Problem> {
+    pub(super) fn read(
+        &self,
+        operation: Operation<'_>,
+        need: Need,
+        writer: &mut Writer<'_>,
+    ) -> Result<(), ExecutionError> {
         match operation {
             Operation::Range(range) => self.range(&range, need, writer),
             Operation::ShowLease { lease, keys } => {
-                let expiry = self.leases.expiry(lease, self.log_time).ok_or(Problem::NoLease(lease))?;
+                let expiry = self.leases.expiry(lease, self.log_time).ok_or(ExecutionError::LeaseNotFound(lease))?;
                 let left = expiry.end.since(self.log_time);
                 let held = self.leases.keys(lease).filter(|_| keys).map(Key::as_slice);
                 writer.lease([lease.0, expiry.ttl.0, left.0], held)
@@ -51,39 +60,43 @@ impl Store {
                 writer.leases(self.leases.from(from, self.log_time));
                 Ok(())
             }
-            _ => Err(Problem::Malformed),
+            _ => Err(ExecutionError::Malformed),
         }
     }
 
     /// Whether all these conditions held before the request that is being executed.
-    pub(super) fn hold(&self, compares: List<'_, Compare<'_>>, writer: &mut Writer<'_>) -> Result<bool, Problem> {
+    pub(super) fn hold(
+        &self,
+        compares: List<'_, Compare<'_>>,
+        writer: &mut Writer<'_>,
+    ) -> Result<bool, ExecutionError> {
         for compare in compares {
-            if !self.holds(&compare.ok_or(Problem::Malformed)?, writer)? {
+            if !self.holds(&compare.ok_or(ExecutionError::Malformed)?, writer)? {
                 return Ok(false);
             }
         }
         Ok(true)
     }
 
-    fn holds(&self, compare: &Compare<'_>, writer: &mut Writer<'_>) -> Result<bool, Problem> {
+    fn holds(&self, compare: &Compare<'_>, writer: &mut Writer<'_>) -> Result<bool, ExecutionError> {
         let mut is_empty = true;
         for (_, entry) in self.entries_at(compare.keys, self.revision) {
             writer.visit()?;
             let Some(entry) = entry else { continue };
             is_empty = false;
-            if !compares(compare, &entry.marks, Some(&entry.value)) {
+            if !compares(compare, &entry.metadata, Some(&entry.value)) {
                 return Ok(false);
             }
         }
-        Ok(!is_empty || compares(compare, &Marks::default(), None))
+        Ok(!is_empty || compares(compare, &Metadata::default(), None))
     }
 
-    fn range(&self, range: &Range<'_>, need: Need, writer: &mut Writer<'_>) -> Result<(), Problem> {
+    fn range(&self, range: &Range<'_>, need: Need, writer: &mut Writer<'_>) -> Result<(), ExecutionError> {
         let at = match range.at {
             Revision(0) => Revision(u64::MAX),
-            Range::NEGATIVE => return Err(Problem::Compacted(self.history.compacted())),
-            at if at > self.revision => return Err(Problem::Future(self.revision)),
-            at if at < self.history.compacted() => return Err(Problem::Compacted(self.history.compacted())),
+            Range::NEGATIVE => return Err(ExecutionError::Compacted(self.history.compacted())),
+            at if at > self.revision => return Err(ExecutionError::FutureRevision(self.revision)),
+            at if at < self.history.compacted() => return Err(ExecutionError::Compacted(self.history.compacted())),
             at => at,
         };
         if range.order != Order::default() {
@@ -97,7 +110,7 @@ impl Store {
         }
         let visited_max = if range.part == Part::Count { REQUEST_VISITED_MAX } else { VISITED_MAX };
         for (visited, (key, entry)) in self.entries_at(range.keys, at).enumerate() {
-            let entry = entry.filter(|entry| is_wanted(range, &entry.marks));
+            let entry = entry.filter(|entry| is_wanted(range, &entry.metadata));
             let is_limit = entry.is_some() && found.count() == u64::from(range.limit);
             let may_visit = !is_limit && visited < visited_max && found.visit().is_ok();
             let is_taken = may_visit
@@ -111,7 +124,7 @@ impl Store {
                 };
             if !is_taken {
                 if !is_limit && need == Need::All {
-                    return Err(Problem::TooLarge);
+                    return Err(ExecutionError::TooLarge);
                 }
                 found.end(true, key.as_slice());
                 return Ok(());
@@ -122,11 +135,11 @@ impl Store {
     }
 
     /// A range in another order than that of its keys. It cannot be read in pieces.
-    fn sorted(&self, range: &Range<'_>, at: Revision, writer: &mut Writer<'_>) -> Result<(), Problem> {
+    fn sorted(&self, range: &Range<'_>, at: Revision, writer: &mut Writer<'_>) -> Result<(), ExecutionError> {
         let mut entries: Vec<(&Key, &Entry)> = Vec::new();
         for (key, entry) in self.entries_at(range.keys, at) {
             writer.visit()?;
-            entries.extend(entry.filter(|entry| is_wanted(range, &entry.marks)).map(|entry| (key, entry)));
+            entries.extend(entry.filter(|entry| is_wanted(range, &entry.metadata)).map(|entry| (key, entry)));
         }
         // The sort is stable, so ties stay in the order of their keys in both directions.
         let Order { by, descending } = range.order;
@@ -165,7 +178,7 @@ impl Store {
                 return Some((key, self.history.first_after(at, latest).and_then(|change| change.before.as_ref())));
             }
             let (key, entry) = current.next()?;
-            if entry.marks.modified <= at {
+            if entry.metadata.modified <= at {
                 return Some((key, Some(entry)));
             }
             Some((key, self.history.first_after(at, entry.change).and_then(|change| change.before.as_ref())))
@@ -179,13 +192,13 @@ fn pair<'a>(key: &'a Key, entry: &'a Entry, part: Part) -> super::Pair<'a> {
     if part == Part::Keys { crate::Pair { value: b"", ..pair } } else { pair }
 }
 
-fn is_wanted(range: &Range<'_>, marks: &Marks) -> bool {
+fn is_wanted(range: &Range<'_>, metadata: &Metadata) -> bool {
     let within = |(first, last): (Revision, Revision), revision| first <= revision && revision <= last;
-    within(range.modified, marks.modified) && within(range.created, marks.created)
+    within(range.modified, metadata.modified) && within(range.created, metadata.created)
 }
 
 fn compare_by(by: By, (one_key, one): &(&Key, &Entry), (other_key, other): &(&Key, &Entry)) -> Ordering {
-    let (a, b) = (&one.marks, &other.marks);
+    let (a, b) = (&one.metadata, &other.metadata);
     match by {
         By::Key => one_key.cmp(other_key),
         By::Version => a.version.cmp(&b.version),
@@ -195,18 +208,18 @@ fn compare_by(by: By, (one_key, one): &(&Key, &Entry), (other_key, other): &(&Ke
     }
 }
 
-/// Whether a key with these marks and this value meets a condition.
-fn compares(compare: &Compare<'_>, marks: &Marks, value: Option<&[u8]>) -> bool {
+/// Whether a key with these metadata and this value meets a condition.
+fn compares(compare: &Compare<'_>, metadata: &Metadata, value: Option<&[u8]>) -> bool {
     let order = match compare.target {
         Target::Value(expected) => match value {
             Some(value) => value.cmp(expected),
             None => return false,
         },
-        Target::Version(version) => marks.version.cmp(&version),
-        Target::Created(revision) => marks.created.cmp(&revision),
-        Target::Modified(revision) => marks.modified.cmp(&revision),
+        Target::Version(version) => metadata.version.cmp(&version),
+        Target::Created(revision) => metadata.created.cmp(&revision),
+        Target::Modified(revision) => metadata.modified.cmp(&revision),
         // Clients of etcd may choose negative ids.
-        Target::Lease(lease) => marks.lease.0.cast_signed().cmp(&lease.0.cast_signed()),
+        Target::Lease(lease) => metadata.lease.0.cast_signed().cmp(&lease.0.cast_signed()),
     };
     match compare.relation {
         Relation::Equal => order == Ordering::Equal,

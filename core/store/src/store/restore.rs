@@ -1,7 +1,7 @@
 //! The store's part in a [restore](iosdb_core::backup): it forgets its history, and its leases get new ids.
 
 use super::{Entry, History, Position, Store, leases::Expiry};
-use crate::Marks;
+use crate::Metadata;
 use alloc::vec::Vec;
 use core::ops::Bound;
 use iosdb_core::{
@@ -47,8 +47,9 @@ impl Store {
             let Expiry { ttl, .. } = self.leases.expiry(old, self.log_time).expect("it is not over");
             self.leases.grant(lease, Expiry { ttl, end: self.log_time + ttl });
             for key in self.leases.end(old).unwrap_or_default() {
-                let Entry { value, marks, change, .. } = self.entries.get(key.as_slice()).expect("it exists").clone();
-                self.replace(&key, Entry::new(xxh3_64(key.as_slice()), value, Marks { lease, ..marks }, change));
+                let Entry { value, metadata, change, .. } =
+                    self.entries.get(key.as_slice()).expect("it exists").clone();
+                self.replace(&key, Entry::new(xxh3_64(key.as_slice()), value, Metadata { lease, ..metadata }, change));
             }
         }
     }

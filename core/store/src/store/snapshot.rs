@@ -16,8 +16,8 @@ use super::{
     leases::{Expiry, TTL_MAX},
 };
 use crate::{
-    Marks,
-    codec::{Cursor, Item, push_bytes, push_words},
+    Metadata,
+    codec::{Codec, Cursor, push_bytes, push_words},
 };
 use alloc::{boxed::Box, vec::Vec};
 use core::ops::{Bound, Range};
@@ -153,7 +153,7 @@ impl Store {
                 let key = part.bytes()?;
                 let (key_hash, key) = (xxh3_64(key), Key::new(key));
                 let entry = decode_value(key_hash, &mut part)?;
-                let lease = entry.marks.lease;
+                let lease = entry.metadata.lease;
                 let is_next = self.entries.last_key().is_none_or(|last| *last < key);
                 if !is_next || lease != LeaseId::NONE && !self.leases.exists(lease) {
                     return None;
@@ -179,7 +179,7 @@ fn encode_entry(part: &mut Vec<u8>, key: &Key, entry: &Entry) {
 }
 
 fn encode_value(part: &mut Vec<u8>, entry: &Entry) {
-    entry.marks.encode(part);
+    entry.metadata.encode(part);
     push_words(part, [entry.change.0]);
     part.extend_from_slice(&entry.value);
 }
@@ -196,7 +196,7 @@ fn encode_change(part: &mut Vec<u8>, change: &Change) {
 }
 
 fn decode_value(key_hash: u64, part: &mut Cursor<'_>) -> Option<Entry> {
-    let marks = Marks::decode(part).filter(|marks| marks.version <= COUNT_MAX)?;
+    let metadata = Metadata::decode(part).filter(|metadata| metadata.version <= COUNT_MAX)?;
     let change = Position(part.u64()?);
-    Some(Entry::new(key_hash, Box::from(part.rest()), marks, change))
+    Some(Entry::new(key_hash, Box::from(part.rest()), metadata, change))
 }

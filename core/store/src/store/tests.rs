@@ -65,31 +65,33 @@ impl Rig {
 pub(super) fn show(reply: &[u8]) -> String {
     match Reply::decode(reply).unwrap() {
         Reply::Outcomes(outcomes) => outcomes.iter().map(outcome).collect::<Vec<_>>().join("; "),
-        Reply::Refused(problem) => format!("refused: {problem}"),
+        Reply::Refused(error) => format!("refused: {error}"),
         Reply::Brief(brief) => format!("{brief}"),
     }
 }
 
-fn outcome(outcome: &Outcome<'_>) -> String {
+fn outcome(outcome: &OperationReply<'_>) -> String {
     match outcome {
-        Outcome::Found(found) => pairs(found),
-        Outcome::Written { previous } => {
+        OperationReply::Found(found) => pairs(found),
+        OperationReply::Written { previous } => {
             format!("ok{}", previous.map(|pair| format!(" {}", one_pair(&pair))).unwrap_or_default())
         }
-        Outcome::Deleted(found) => format!("deleted {}", pairs(found)),
-        Outcome::Number(number) => format!("{number}"),
-        Outcome::Named(key) => format!("{}", key.escape_ascii()),
-        Outcome::Branch { held, outcomes } => {
+        OperationReply::Deleted(found) => format!("deleted {}", pairs(found)),
+        OperationReply::Number(number) => format!("{number}"),
+        OperationReply::Named(key) => format!("{}", key.escape_ascii()),
+        OperationReply::Branch { held, outcomes } => {
             format!("{held}({})", outcomes.iter().map(self::outcome).collect::<Vec<_>>().join("; "))
         }
-        Outcome::Granted { lease, ttl } => format!("lease {lease} {ttl}"),
-        Outcome::Refreshed(ttls) => format!("{:?}", ttls.items().map(|ttl| format!("{ttl}")).collect::<Vec<_>>()),
-        Outcome::Lease { lease, ttl, left, keys } => {
+        OperationReply::Granted { lease, ttl } => format!("lease {lease} {ttl}"),
+        OperationReply::Refreshed(ttls) => {
+            format!("{:?}", ttls.items().map(|ttl| format!("{ttl}")).collect::<Vec<_>>())
+        }
+        OperationReply::Lease { lease, ttl, left, keys } => {
             let keys: Vec<_> = keys.items().map(|key| key.escape_ascii().to_string()).collect();
             format!("lease {lease} {left} of {ttl}{}", keys.iter().map(|key| format!(" {key}")).collect::<String>())
         }
-        Outcome::Leases { leases, more } => format!("{:?} {more}", leases.items().collect::<Vec<_>>()),
-        Outcome::Done => String::from("done"),
+        OperationReply::Leases { leases, more } => format!("{:?} {more}", leases.items().collect::<Vec<_>>()),
+        OperationReply::Done => String::from("done"),
     }
 }
 
@@ -106,8 +108,8 @@ fn pairs(found: &Found<'_>) -> String {
     text.join(" ")
 }
 
-fn one_pair(Pair { key, value, marks }: &Pair<'_>) -> String {
-    let Marks { created, modified, version, lease } = marks;
+fn one_pair(Pair { key, value, metadata }: &Pair<'_>) -> String {
+    let Metadata { created, modified, version, lease } = metadata;
     let lease = if *lease == LeaseId::NONE { String::new() } else { format!("^{lease}") };
     format!("{}={}@{created}.{modified}.{version}{lease}", key.escape_ascii(), value.escape_ascii())
 }
@@ -291,12 +293,12 @@ fn a_reply_is_bounded_and_a_long_range_is_read_to_its_end_in_one_state() {
             rig.store.query(&request, &mut reply);
             let revision = rig.store.revision();
             let Ok(Reply::Outcomes(outcomes)) = Reply::decode(&reply) else { panic!("{}", show(&reply)) };
-            let [Outcome::Found(page)] = &outcomes[..] else { panic!("{outcomes:?}") };
+            let [OperationReply::Found(page)] = &outcomes[..] else { panic!("{outcomes:?}") };
             found.extend(page.pairs.items().map(|pair| String::from_utf8_lossy(pair.key).into_owned()));
             pages += 1;
             // Changes between two pages are not seen.
             rig.run(&[Operation::delete(b"k19"), put(format!("k05{pages}").as_bytes(), b"")]);
-            match paging::rest(&request, revision, &reply) {
+            match next_page(&request, revision, &reply) {
                 Some(next) => request = next,
                 None => return (pages, found),
             }
@@ -342,7 +344,7 @@ fn old_revisions_are_read_until_they_are_compacted() {
     );
     // Above this, the next revision could not be counted, and every replica would stop.
     let endless = encode_list(&[Operation::Raise { revision: Revision(u64::MAX) }]);
-    assert_eq!(request::check(&endless), Err(BadRequest::TooHigh));
+    assert_eq!(check(&endless), Err(BadRequest::TooHigh));
     assert_eq!(show(&rig.raw(&endless)), "refused: the bytes are not a request of the store");
     rig.check(&[Operation::Raise { revision: Revision(100) }], 100, "done");
     rig.check(&[put(b"d", b"1")], 101, "ok");
@@ -511,7 +513,7 @@ fn no_other_bytes_are_a_request() {
     let ends: Vec<usize> = (0..every.len()).map(|count| encode_list(&every[..count]).len()).collect();
     for end in 0..bytes.len() {
         let whole = end > 0 && ends.contains(&end);
-        assert_eq!(request::check(&bytes[..end]).is_ok(), whole, "prefix of {end}");
+        assert_eq!(check(&bytes[..end]).is_ok(), whole, "prefix of {end}");
     }
     for alone in [
         Operation::Grant { lease: LeaseId(1), ttl: Span(1) },

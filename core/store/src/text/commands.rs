@@ -1,7 +1,7 @@
 //! Single commands: their help, the operation for their words, and the text for its result.
 
-use super::Invalid;
-use crate::{Attach, Found, Keys, List, Operation, Outcome, Pair, Part, Put, Range, Transaction, codec::Item};
+use super::InvalidCommand;
+use crate::{Attach, Found, Keys, List, Operation, OperationReply, Pair, Part, Put, Range, Transaction, codec::Codec};
 use alloc::{
     borrow::Cow,
     format,
@@ -106,7 +106,7 @@ fn split_option(word: &[u8]) -> (&[u8], Option<&[u8]>) {
 
 impl Options {
     /// Separates the words after a command into options and arguments.
-    fn take<'w>(command: &[u8], words: &'w [Word<'_>]) -> Result<(Self, Vec<&'w [u8]>), Invalid> {
+    fn take<'w>(command: &[u8], words: &'w [Word<'_>]) -> Result<(Self, Vec<&'w [u8]>), InvalidCommand> {
         let mut options = Options {
             is_prefix: false,
             at: Revision(0),
@@ -125,7 +125,9 @@ impl Options {
             let shown = name.escape_ascii();
             let mut value = || {
                 attached.or_else(|| words.next().map(|word| &*word.bytes)).ok_or_else(|| {
-                    Invalid(format!("{shown} needs a word after it; write \"{shown}\" with quotes if it is data"))
+                    InvalidCommand(format!(
+                        "{shown} needs a word after it; write \"{shown}\" with quotes if it is data"
+                    ))
                 })
             };
             match name {
@@ -139,7 +141,7 @@ impl Options {
                     let id = value()?;
                     options.lease = if id == b"keep" { Attach::Keep } else { Attach::To(lease(id)?) };
                 }
-                _ if attached.is_some() => return Err(Invalid(format!("{shown} takes no value"))),
+                _ if attached.is_some() => return Err(InvalidCommand(format!("{shown} takes no value"))),
                 b"--keys-only" => options.part = Part::Keys,
                 _ => options.is_sequential = true,
             }
@@ -149,9 +151,9 @@ impl Options {
 }
 
 /// Appends the operation of one command to a request.
-pub(super) fn push_command(request: &mut Vec<u8>, words: &[Word<'_>]) -> Result<(), Invalid> {
+pub(super) fn push_command(request: &mut Vec<u8>, words: &[Word<'_>]) -> Result<(), InvalidCommand> {
     let Some((name, arguments)) = words.split_first() else {
-        return Err(Invalid("there is no command where one is expected".to_string()));
+        return Err(InvalidCommand("there is no command where one is expected".to_string()));
     };
     let name = canonical(&name.bytes);
     let (options, arguments) = Options::take(name, arguments)?;
@@ -162,7 +164,9 @@ pub(super) fn push_command(request: &mut Vec<u8>, words: &[Word<'_>]) -> Result<
         (b"get", &[key], false) if (limit, part) == (u32::MAX, Part::Entries) => {
             push(Operation::Range(Range { at, ..Range::new(Keys::One(key)) }));
         }
-        (b"get", &[_], false) => return Err(Invalid("--limit and --keys-only belong to get --prefix".to_string())),
+        (b"get", &[_], false) => {
+            return Err(InvalidCommand("--limit and --keys-only belong to get --prefix".to_string()));
+        }
         (b"get", &[prefix], true) | (b"ls", &[prefix], _) => {
             push(Operation::Range(Range { at, limit, part, ..Range::new(Keys::with_prefix(prefix, b"", &mut end)) }));
         }
@@ -174,14 +178,16 @@ pub(super) fn push_command(request: &mut Vec<u8>, words: &[Word<'_>]) -> Result<
         (b"exists", &[key], false) => push(Operation::count(Keys::One(key))),
         (b"update" | b"put", &[prefix, value], false) if is_sequential => match attach {
             Attach::To(lease) => push(Operation::PutSequential { prefix, value, lease }),
-            Attach::Keep => return Err(Invalid("a new key has no lease to keep".to_string())),
+            Attach::Keep => return Err(InvalidCommand("a new key has no lease to keep".to_string())),
         },
         (b"update" | b"put", &[key, value], false) => {
             push(Operation::Put(Put { key, value: Some(value), lease: attach, previous: false }));
         }
         (b"delete", &[key], false) => push(Operation::Delete { keys: Keys::One(key), limit, previous: false }),
         (b"delete", &[] | &[b""], true) => {
-            return Err(Invalid("an empty prefix matches every key; to delete all keys: ios delete --all".to_string()));
+            return Err(InvalidCommand(
+                "an empty prefix matches every key; to delete all keys: ios delete --all".to_string(),
+            ));
         }
         (b"delete", &[prefix], true) => {
             push(Operation::Delete { keys: Keys::with_prefix(prefix, b"", &mut end), limit, previous: false });
@@ -191,18 +197,18 @@ pub(super) fn push_command(request: &mut Vec<u8>, words: &[Word<'_>]) -> Result<
         (b"incr", &[key, by], false) => push(Operation::Increment { key, by: number(by)? }),
         (b"lease", arguments, false) => push_lease(request, arguments)?,
         (b"compact", &[revision], false) => push(Operation::Compact { revision: Revision(number(revision)?) }),
-        (_, _, true) => return Err(Invalid(format!("--prefix takes one word, not {}", arguments.len()))),
+        (_, _, true) => return Err(InvalidCommand(format!("--prefix takes one word, not {}", arguments.len()))),
         _ => return Err(misused(&String::from_utf8_lossy(name), arguments.len())),
     }
     Ok(())
 }
 
 /// Appends the operation of a command that begins with `lease`.
-fn push_lease(request: &mut Vec<u8>, arguments: &[&[u8]]) -> Result<(), Invalid> {
+fn push_lease(request: &mut Vec<u8>, arguments: &[&[u8]]) -> Result<(), InvalidCommand> {
     match *arguments {
         [b"grant", ttl] => {
             let ttl = duration_or_seconds(&String::from_utf8_lossy(ttl))
-                .map_err(|error| Invalid(format!("\"{}\": {error}", ttl.escape_ascii())))?;
+                .map_err(|error| InvalidCommand(format!("\"{}\": {error}", ttl.escape_ascii())))?;
             Operation::Grant { lease: LeaseId::NONE, ttl }.encode(request);
         }
         [b"refresh", id] => {
@@ -222,54 +228,54 @@ fn push_lease(request: &mut Vec<u8>, arguments: &[&[u8]]) -> Result<(), Invalid>
 }
 
 /// A whole number.
-pub(super) fn number<T: FromStr>(word: &[u8]) -> Result<T, Invalid> {
+pub(super) fn number<T: FromStr>(word: &[u8]) -> Result<T, InvalidCommand> {
     parse(word, "not a whole number, or too large")
 }
 
 /// The id of a lease, as `lease grant` returns it.
-pub(super) fn lease(word: &[u8]) -> Result<LeaseId, Invalid> {
+pub(super) fn lease(word: &[u8]) -> Result<LeaseId, InvalidCommand> {
     parse(word, "not the id of a lease")
 }
 
-fn parse<T: FromStr>(word: &[u8], problem: &str) -> Result<T, Invalid> {
+fn parse<T: FromStr>(word: &[u8], error: &str) -> Result<T, InvalidCommand> {
     let parsed = str::from_utf8(word).ok().and_then(|word| word.parse().ok());
-    parsed.ok_or_else(|| Invalid(format!("\"{}\" is {problem}", word.escape_ascii())))
+    parsed.ok_or_else(|| InvalidCommand(format!("\"{}\" is {error}", word.escape_ascii())))
 }
 
 /// The error for a command that cannot be parsed, with advice.
-fn misused(name: &str, given: usize) -> Invalid {
+fn misused(name: &str, given: usize) -> InvalidCommand {
     let Some(verb) = VERBS.iter().find(|verb| verb.name == name) else {
         let names: Vec<&str> = VERBS.iter().map(|verb| verb.name).collect();
-        return Invalid(format!("there is no {name:?}; the commands are {}", names.join(", ")));
+        return InvalidCommand(format!("there is no {name:?}; the commands are {}", names.join(", ")));
     };
     let taken = verb.arguments.split_whitespace().count();
     if taken == 0 {
-        return Invalid(format!("{name} takes no words after it"));
+        return InvalidCommand(format!("{name} takes no words after it"));
     }
     let hint = if given > taken { "put a word with spaces in quotes" } else { "an empty word is written \"\"" };
     let words = if taken == 1 { "word" } else { "words" };
-    Invalid(format!("{name} takes {taken} {words}, {}, not {given}; {hint}", verb.arguments))
+    InvalidCommand(format!("{name} takes {taken} {words}, {}, not {given}; {hint}", verb.arguments))
 }
 
 /// Joins the results of several operations. Clears `is_whole` if one of them is incomplete.
 pub(super) fn format_outcomes(
     operations: List<'_, Operation<'_>>,
-    outcomes: &[Outcome<'_>],
+    outcomes: &[OperationReply<'_>],
     is_whole: &mut bool,
 ) -> Vec<u8> {
     let both = operations.into_iter().flatten().zip(outcomes);
     both.map(|(operation, outcome)| format_outcome(&operation, outcome, is_whole)).collect::<Vec<_>>().join(&b"; "[..])
 }
 
-fn format_outcome(operation: &Operation<'_>, outcome: &Outcome<'_>, is_whole: &mut bool) -> Vec<u8> {
+fn format_outcome(operation: &Operation<'_>, outcome: &OperationReply<'_>, is_whole: &mut bool) -> Vec<u8> {
     match (operation, outcome) {
-        (Operation::Range(range), Outcome::Found(found)) => format_found(range, found, is_whole),
-        (Operation::Delete { keys: Keys::Between(..) | Keys::From(_), .. }, Outcome::Deleted(found)) => {
+        (Operation::Range(range), OperationReply::Found(found)) => format_found(range, found, is_whole),
+        (Operation::Delete { keys: Keys::Between(..) | Keys::From(_), .. }, OperationReply::Deleted(found)) => {
             found.count.to_string().into_bytes()
         }
-        (_, Outcome::Number(number)) => number.to_string().into_bytes(),
-        (_, Outcome::Named(key)) => key.to_vec(),
-        (Operation::If { then, otherwise, .. }, Outcome::Branch { held, outcomes }) => {
+        (_, OperationReply::Number(number)) => number.to_string().into_bytes(),
+        (_, OperationReply::Named(key)) => key.to_vec(),
+        (Operation::If { then, otherwise, .. }, OperationReply::Branch { held, outcomes }) => {
             let text = held.to_string().into_bytes();
             if is_compare_and_set(*otherwise) || outcomes.is_empty() {
                 return text;
@@ -277,16 +283,16 @@ fn format_outcome(operation: &Operation<'_>, outcome: &Outcome<'_>, is_whole: &m
             let branch = format_outcomes(if *held { *then } else { *otherwise }, outcomes, is_whole);
             [&text, &b"; "[..], &branch].concat()
         }
-        (_, Outcome::Granted { lease, .. }) => lease.to_string().into_bytes(),
-        (_, Outcome::Refreshed(ttls)) => match ttls.items().next() {
+        (_, OperationReply::Granted { lease, .. }) => lease.to_string().into_bytes(),
+        (_, OperationReply::Refreshed(ttls)) => match ttls.items().next() {
             Some(Span::ZERO) | None => b"lease not found".to_vec(),
             Some(ttl) => ttl.to_string().into_bytes(),
         },
-        (_, Outcome::Lease { ttl, left, keys, .. }) => {
+        (_, OperationReply::Lease { ttl, left, keys, .. }) => {
             let text = format!("{} of {ttl} left", Span::millis(left.0 / 1_000_000)).into_bytes();
             keys.items().fold(text, |text, key| [&text, &b"\n"[..], key].concat())
         }
-        (_, Outcome::Leases { leases, more }) => {
+        (_, OperationReply::Leases { leases, more }) => {
             *is_whole &= !more;
             leases.items().flat_map(|lease| format!("{lease}\n").into_bytes()).collect()
         }

@@ -1,12 +1,12 @@
 //! The grammar of command lines: words, quotes, semicolons, and `if ... then ... else ...`.
 
 use super::{
-    Invalid, VERBS,
+    InvalidCommand, VERBS,
     commands::{Word, lease, number, push_command},
 };
 use crate::{
     Compare, Keys, List, Operation, Relation, Target,
-    codec::Item,
+    codec::Codec,
     request::{BadRequest, DEPTH_MAX},
 };
 use alloc::{
@@ -43,14 +43,14 @@ enum After {
 }
 
 /// Parses a line into the operations of one request.
-pub(super) fn parse(line: &str, request: &mut Vec<u8>) -> Result<(), Invalid> {
+pub(super) fn parse(line: &str, request: &mut Vec<u8>) -> Result<(), InvalidCommand> {
     let mut parser = Parser { line, rest: "", depth: 0 };
     parser.go_to(line);
     parser.commands(request).map(drop)
 }
 
 /// Splits a line with one command into words.
-pub(super) fn words(line: &str) -> Result<Vec<Vec<u8>>, Invalid> {
+pub(super) fn words(line: &str) -> Result<Vec<Vec<u8>>, InvalidCommand> {
     let mut parser = Parser { line, rest: "", depth: 0 };
     parser.go_to(line);
     let mut words: Vec<Word<'_>> = Vec::new();
@@ -58,7 +58,7 @@ pub(super) fn words(line: &str) -> Result<Vec<Vec<u8>>, Invalid> {
         match parser.after(words.last())? {
             None => words.extend(parser.word()?),
             Some(After::Line) => return Ok(words.into_iter().map(|word| word.bytes.into_owned()).collect()),
-            Some(_) => return Err(Invalid("this command needs a line of its own".to_string())),
+            Some(_) => return Err(InvalidCommand("this command needs a line of its own".to_string())),
         }
     }
 }
@@ -74,7 +74,7 @@ impl<'l> Parser<'l> {
     }
 
     /// Parses commands up to the end of the line, or of the branch around them.
-    fn commands(&mut self, request: &mut Vec<u8>) -> Result<After, Invalid> {
+    fn commands(&mut self, request: &mut Vec<u8>) -> Result<After, InvalidCommand> {
         loop {
             let after = self.command(request)?;
             if after != After::Command {
@@ -83,7 +83,7 @@ impl<'l> Parser<'l> {
         }
     }
 
-    fn command(&mut self, request: &mut Vec<u8>) -> Result<After, Invalid> {
+    fn command(&mut self, request: &mut Vec<u8>) -> Result<After, InvalidCommand> {
         let at = self.position();
         if self.take("if") {
             return self.transaction(at, request);
@@ -95,7 +95,7 @@ impl<'l> Parser<'l> {
             }
             words.extend(self.word()?);
         };
-        push_command(request, &words).map_err(|Invalid(why)| {
+        push_command(request, &words).map_err(|InvalidCommand(why)| {
             let hint = match after {
                 After::Else => "; to write the word else, put it in quotes",
                 After::End => "; to write the word end, put it in quotes",
@@ -107,12 +107,12 @@ impl<'l> Parser<'l> {
     }
 
     /// If a command ends here: what follows it. `last` is its last word.
-    fn after(&mut self, last: Option<&Word<'_>>) -> Result<Option<After>, Invalid> {
+    fn after(&mut self, last: Option<&Word<'_>>) -> Result<Option<After>, InvalidCommand> {
         if let Some(rest) = self.rest.strip_prefix(';').filter(|rest| rest.is_empty() || rest.starts_with(' ')) {
             self.go_to(rest);
             if self.rest.is_empty() {
                 let last = last.map_or(Cow::Borrowed(""), |word| String::from_utf8_lossy(&word.bytes));
-                return Err(Invalid(format!(
+                return Err(InvalidCommand(format!(
                     "the line ends with a semicolon; leave it out, or write \"{last};\" with quotes if that is one word"
                 )));
             }
@@ -134,7 +134,7 @@ impl<'l> Parser<'l> {
     }
 
     /// Parses a transaction after its `if`, which is `at` this position.
-    fn transaction(&mut self, at: usize, request: &mut Vec<u8>) -> Result<After, Invalid> {
+    fn transaction(&mut self, at: usize, request: &mut Vec<u8>) -> Result<After, InvalidCommand> {
         if self.depth == DEPTH_MAX {
             return Err(located(at, BadRequest::TooDeep.to_string()));
         }
@@ -167,7 +167,7 @@ impl<'l> Parser<'l> {
     }
 
     /// Parses a condition, such as `version(a) = 0` or `modified(prefix a/) < 7`.
-    fn condition(&mut self, compares: &mut Vec<u8>) -> Result<(), Invalid> {
+    fn condition(&mut self, compares: &mut Vec<u8>) -> Result<(), InvalidCommand> {
         let Some((field, rest)) = self.rest.split_once('(').filter(|(field, _)| FIELDS.contains(field)) else {
             let fields = FIELDS.join(", ");
             return Err(self.unexpected(&format!("a condition, such as version(KEY) = 0; the fields are {fields}")));
@@ -189,7 +189,7 @@ impl<'l> Parser<'l> {
         }
         let value = self.word()?.ok_or_else(|| self.unexpected("a value"))?;
         let value = &*value.bytes;
-        let wrong = |Invalid(why)| located(at, why);
+        let wrong = |InvalidCommand(why)| located(at, why);
         let target = match field {
             "value" => Target::Value(value),
             "version" => Target::Version(number(value).map_err(wrong)?),
@@ -204,7 +204,7 @@ impl<'l> Parser<'l> {
     }
 
     /// Parses a key in parentheses, up to the closing one.
-    fn key(&mut self) -> Result<Cow<'l, str>, Invalid> {
+    fn key(&mut self) -> Result<Cow<'l, str>, InvalidCommand> {
         if self.rest.starts_with(['"', '\'']) {
             let (key, rest) = quotation(self.rest)?;
             self.go_to(rest);
@@ -237,14 +237,14 @@ impl<'l> Parser<'l> {
     }
 
     /// Takes the next word. Returns `None` for a semicolon that ends a command without words.
-    fn word(&mut self) -> Result<Option<Word<'l>>, Invalid> {
+    fn word(&mut self) -> Result<Option<Word<'l>>, InvalidCommand> {
         let is_quoted = self.rest.starts_with(['"', '\'']);
         let (word, rest) = if is_quoted { quoted(self.rest)? } else { plain(self.rest)? };
         self.go_to(rest);
         Ok(word.map(|word| Word { bytes: bytes(word), is_quoted }))
     }
 
-    fn unexpected(&self, expected: &str) -> Invalid {
+    fn unexpected(&self, expected: &str) -> InvalidCommand {
         let word = self.rest.split(' ').next().unwrap_or_default();
         let found: String = word.chars().take(QUOTED_MAX).collect();
         let why = if word.is_empty() { "but the line ends".to_string() } else { format!("not \"{found}\"") };
@@ -253,8 +253,8 @@ impl<'l> Parser<'l> {
 }
 
 /// An error about a word at this position. The first word of a line needs none.
-fn located(at: usize, why: String) -> Invalid {
-    Invalid(if at == 1 { why } else { format!("at character {at}: {why}") })
+fn located(at: usize, why: String) -> InvalidCommand {
+    InvalidCommand(if at == 1 { why } else { format!("at character {at}: {why}") })
 }
 
 fn bytes(word: Cow<'_, str>) -> Cow<'_, [u8]> {
@@ -264,27 +264,27 @@ fn bytes(word: Cow<'_, str>) -> Cow<'_, [u8]> {
     }
 }
 
-fn check_visible(word: &str) -> Result<(), Invalid> {
+fn check_visible(word: &str) -> Result<(), InvalidCommand> {
     match word.chars().find(|c| c.is_control() || c.is_whitespace()) {
         None => Ok(()),
-        Some('\n') => {
-            Err(Invalid("this is more than one line; send one after the other, or join them by \"; \"".to_string()))
-        }
-        Some(unseen) => {
-            Err(Invalid(format!("the character {unseen:?} is not a space; put the word in quotes if it belongs to it")))
-        }
+        Some('\n') => Err(InvalidCommand(
+            "this is more than one line; send one after the other, or join them by \"; \"".to_string(),
+        )),
+        Some(unseen) => Err(InvalidCommand(format!(
+            "the character {unseen:?} is not a space; put the word in quotes if it belongs to it"
+        ))),
     }
 }
 
 /// Parses an unquoted word at the start of `rest`. Returns the word, unless it is only a separator, and the text after
 /// it.
-fn plain(rest: &str) -> Result<(Option<Cow<'_, str>>, &str), Invalid> {
+fn plain(rest: &str) -> Result<(Option<Cow<'_, str>>, &str), InvalidCommand> {
     let whole = &rest[..rest.find(' ').unwrap_or(rest.len())];
     let word = whole.strip_suffix(';').unwrap_or(whole);
     check_visible(word)?;
     let begins_command = |(_, after): (&str, &str)| VERBS.iter().any(|verb| verb.name.split(' ').next() == Some(after));
     if word.ends_with(';') || word.rsplit_once(';').is_some_and(begins_command) {
-        return Err(Invalid(format!(
+        return Err(InvalidCommand(format!(
             "commands are separated by one semicolon and a space; write \"{whole}\" with quotes if that is one word"
         )));
     }
@@ -293,18 +293,18 @@ fn plain(rest: &str) -> Result<(Option<Cow<'_, str>>, &str), Invalid> {
 }
 
 /// Parses a quoted word at the start of `rest`. Returns the word and the text after it.
-fn quoted(rest: &str) -> Result<(Option<Cow<'_, str>>, &str), Invalid> {
+fn quoted(rest: &str) -> Result<(Option<Cow<'_, str>>, &str), InvalidCommand> {
     let (word, after) = quotation(rest)?;
     let ends = after.strip_prefix(';').unwrap_or(after);
     if !ends.is_empty() && !ends.starts_with(' ') {
         let word = &rest[..rest.len() - after.len()];
-        return Err(Invalid(format!("a word ends with its closing quote, but {word} goes on")));
+        return Err(InvalidCommand(format!("a word ends with its closing quote, but {word} goes on")));
     }
     Ok((Some(Cow::Owned(word)), after))
 }
 
 /// Parses a text in quotes at the start of `rest`. Returns the text, and the rest after the closing quote.
-fn quotation(rest: &str) -> Result<(String, &str), Invalid> {
+fn quotation(rest: &str) -> Result<(String, &str), InvalidCommand> {
     let quote = rest.chars().next().expect("the caller looked");
     let mut text = String::new();
     let mut characters = rest.char_indices().skip(1).peekable();
@@ -315,5 +315,5 @@ fn quotation(rest: &str) -> Result<(String, &str), Invalid> {
         let escaped = characters.next_if(|(_, next)| quote == '"' && character == '\\' && ['"', '\\'].contains(next));
         text.push(escaped.map_or(character, |(_, next)| next));
     }
-    Err(Invalid(format!("the quote {quote} is not closed")))
+    Err(InvalidCommand(format!("the quote {quote} is not closed")))
 }

@@ -215,7 +215,7 @@ fn lines_without_quotes_around_words_mean_what_they_say() {
     ]);
 }
 
-/// Invalid lines, and a part of the expected error message.
+/// InvalidCommand lines, and a part of the expected error message.
 #[test]
 fn typing_errors_do_not_become_data() {
     let mut terminal = Terminal::default();

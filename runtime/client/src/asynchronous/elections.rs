@@ -5,7 +5,7 @@ use crate::{error::StoreError, monitor::monitor};
 use bytes::Bytes;
 use iosdb_core::ids::Revision;
 use iosdb_store::{
-    By, Keys, Operation, Order, Outcome, Range,
+    By, Keys, Operation, OperationReply, Order, Range,
     recipes::{Leader, Observer, RecipeInput},
 };
 use std::{
@@ -45,7 +45,7 @@ impl Election {
         let order = Order { by: By::Created, descending: false };
         let oldest = Range { order, limit: 1, ..Range::new(Keys::with_prefix(&prefix, b"", &mut end)) };
         let leader = self.0.store.execute(Operation::Range(oldest), |_, outcome| match outcome {
-            Outcome::Found(found) => Some(found.first().map(|pair| Leader::of(name, &pair)).transpose()),
+            OperationReply::Found(found) => Some(found.first().map(|pair| Leader::of(name, &pair)).transpose()),
             _ => None,
         });
         leader.await?.map_err(StoreError::NotObtained)

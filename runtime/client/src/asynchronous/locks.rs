@@ -174,7 +174,9 @@ impl Recipe for LimitedClaim {
         for output in &out[before..] {
             match output {
                 RecipeOutput::Report(Report::Waiting { .. }) => self.is_queued = true,
-                RecipeOutput::Report(Report::Held(_) | Report::InDoubt(_) | Report::Ended(_)) => self.is_queued = false,
+                RecipeOutput::Report(Report::Held(_) | Report::Unconfirmed(_) | Report::Ended(_)) => {
+                    self.is_queued = false
+                }
                 _ => {}
             }
         }
@@ -272,7 +274,7 @@ impl Progress {
             Report::Waiting { behind } => self.blocked_by = Some(format!("\"{}\" is ahead", behind.escape_ascii())),
             Report::Repeating { why } => self.blocked_by = Some(why),
             Report::Held(holding) => (self.holding, self.is_at_risk) = (Some(holding), false),
-            Report::InDoubt(holding) => (self.holding, self.is_at_risk) = (Some(holding), true),
+            Report::Unconfirmed(holding) => (self.holding, self.is_at_risk) = (Some(holding), true),
             Report::Proclaimed { revision } => self.finish_proclamation(Ok(revision)),
             Report::NotProclaimed { why } => {
                 self.finish_proclamation(Err(StoreError::NotDone(WhyNotDone::Refused(why))))

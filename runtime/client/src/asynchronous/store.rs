@@ -13,12 +13,11 @@ use iosdb_core::{
     ids::{LeaseId, Revision},
     time::Span,
 };
+use iosdb_store as store;
 use iosdb_store::{
-    self as store, Found, Keys, List, Operation, Outcome, Part, Problem, Reply,
-    codec::encode_list,
-    paging::{is_cut, rest},
+    ExecutionError, Found, Keys, List, Operation, OperationReply, Part, Reply, check, encode_list, is_truncated,
+    next_page,
     recipes::{Recipe, Report, Target},
-    request::check,
 };
 use std::{sync::Arc, time::Duration};
 
@@ -59,7 +58,7 @@ impl Store {
     /// Reads a key. Returns `None` if it does not exist.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>, StoreError> {
         self.execute(Operation::get(key.as_ref()), |_, outcome| match outcome {
-            Outcome::Found(found) => Some(found.first().map(Value::of)),
+            OperationReply::Found(found) => Some(found.first().map(Value::of)),
             _ => None,
         })
         .await
@@ -78,7 +77,8 @@ impl Store {
         lease: LeaseId,
     ) -> Result<Revision, StoreError> {
         let put = Operation::put_with_lease(key.as_ref(), value.as_ref(), lease);
-        self.execute(put, |revision, outcome| matches!(outcome, Outcome::Written { .. }).then_some(revision)).await
+        self.execute(put, |revision, outcome| matches!(outcome, OperationReply::Written { .. }).then_some(revision))
+            .await
     }
 
     /// Writes a key if it does not exist. Returns whether it wrote.
@@ -106,20 +106,20 @@ impl Store {
     /// Adds to a value that is a decimal number, and returns the sum. A missing key counts as 0.
     pub async fn increment(&self, key: impl AsRef<[u8]>, by: i64) -> Result<i64, StoreError> {
         self.execute(Operation::Increment { key: key.as_ref(), by }, |_, outcome| match outcome {
-            Outcome::Number(sum) => Some(sum),
+            OperationReply::Number(sum) => Some(sum),
             _ => None,
         })
         .await
     }
 
-    /// Executes a transaction atomically. It is refused with [`Problem::TooLarge`] if what it reads does not fit into
+    /// Executes a transaction atomically. It is refused with [`ExecutionError::TooLarge`] if what it reads does not fit into
     /// one reply.
     pub async fn commit(&self, transaction: &Transaction) -> Result<Committed, StoreError> {
         let request = Bytes::from(encode_list(&[transaction.operation()]));
         let (revision, reply) = self.send(request.clone()).await?;
         let outcome = decode(&reply)?;
-        if is_cut(List::new(&request), std::slice::from_ref(&outcome)) {
-            return Err(StoreError::Refused(Problem::TooLarge));
+        if is_truncated(List::new(&request), std::slice::from_ref(&outcome)) {
+            return Err(StoreError::Refused(ExecutionError::TooLarge));
         }
         Committed::of(revision, &outcome).ok_or(StoreError::UnexpectedReply)
     }
@@ -159,7 +159,7 @@ impl Store {
     /// Creates a lease that expires after `ttl` without a refresh. The minimum is 100 ms.
     pub async fn grant(&self, ttl: Duration) -> Result<LeaseId, StoreError> {
         self.execute(Operation::Grant { lease: LeaseId::NONE, ttl: ttl.into() }, |_, outcome| match outcome {
-            Outcome::Granted { lease, .. } => Some(lease),
+            OperationReply::Granted { lease, .. } => Some(lease),
             _ => None,
         })
         .await
@@ -169,7 +169,7 @@ impl Store {
     pub async fn refresh(&self, lease: LeaseId) -> Result<bool, StoreError> {
         let leases = encode_list(&[lease]);
         self.execute(Operation::Refresh { leases: List::new(&leases) }, |_, outcome| match outcome {
-            Outcome::Refreshed(ttls) => ttls.items().next().map(|ttl| ttl > Span::ZERO),
+            OperationReply::Refreshed(ttls) => ttls.items().next().map(|ttl| ttl > Span::ZERO),
             _ => None,
         })
         .await
@@ -183,7 +183,7 @@ impl Store {
     /// The times and keys of a lease, or `None` if it has ended.
     pub async fn lease(&self, lease: LeaseId) -> Result<Option<LeaseInfo>, StoreError> {
         let info = self.execute(Operation::ShowLease { lease, keys: true }, |_, outcome| {
-            let Outcome::Lease { ttl, left, keys, .. } = outcome else { return None };
+            let OperationReply::Lease { ttl, left, keys, .. } = outcome else { return None };
             Some(LeaseInfo { ttl: ttl.into(), remaining: left.into(), keys: keys.items().map(Vec::from).collect() })
         });
         if_lease_exists(info.await)
@@ -238,7 +238,7 @@ impl Store {
     pub(super) async fn execute<T>(
         &self,
         operation: Operation<'_>,
-        convert: impl FnOnce(Revision, Outcome<'_>) -> Option<T>,
+        convert: impl FnOnce(Revision, OperationReply<'_>) -> Option<T>,
     ) -> Result<T, StoreError> {
         let (revision, reply) = self.send(encode_list(&[operation]).into()).await?;
         convert(revision, decode(&reply)?).ok_or(StoreError::UnexpectedReply)
@@ -316,9 +316,9 @@ impl Range {
         let (mut next, mut first_revision) = (Some(Bytes::from(encode_list(&[Operation::Range(range)]))), None);
         while let Some(request) = next {
             let (revision, reply) = self.store.send(request.clone()).await?;
-            let Outcome::Found(found) = decode(&reply)? else { return Err(StoreError::UnexpectedReply) };
+            let OperationReply::Found(found) = decode(&reply)? else { return Err(StoreError::UnexpectedReply) };
             on_page(&found);
-            next = rest(&request, *first_revision.get_or_insert(revision), &reply);
+            next = next_page(&request, *first_revision.get_or_insert(revision), &reply);
         }
         Ok(())
     }
@@ -335,24 +335,24 @@ fn check_addresses(addresses: &[String]) -> Result<(), String> {
     }
 }
 
-fn deleted_count(_: Revision, outcome: Outcome<'_>) -> Option<u64> {
-    let Outcome::Deleted(found) = outcome else { return None };
+fn deleted_count(_: Revision, outcome: OperationReply<'_>) -> Option<u64> {
+    let OperationReply::Deleted(found) = outcome else { return None };
     Some(found.count)
 }
 
-fn done(_: Revision, outcome: Outcome<'_>) -> Option<()> {
-    (outcome == Outcome::Done).then_some(())
+fn done(_: Revision, outcome: OperationReply<'_>) -> Option<()> {
+    (outcome == OperationReply::Done).then_some(())
 }
 
 fn if_lease_exists<T>(result: Result<T, StoreError>) -> Result<Option<T>, StoreError> {
     match result {
-        Err(StoreError::Refused(Problem::NoLease(_))) => Ok(None),
+        Err(StoreError::Refused(ExecutionError::LeaseNotFound(_))) => Ok(None),
         result => result.map(Some),
     }
 }
 
 /// Decodes the reply to a request with one operation.
-fn decode(reply: &[u8]) -> Result<Outcome<'_>, StoreError> {
+fn decode(reply: &[u8]) -> Result<OperationReply<'_>, StoreError> {
     match Reply::decode(reply) {
         Ok(Reply::Outcomes(mut outcomes)) if outcomes.len() == 1 => Ok(outcomes.remove(0)),
         Ok(Reply::Refused(problem)) => Err(StoreError::Refused(problem)),

@@ -18,7 +18,7 @@ use iosdb_core::{
     message::{Body, ClientRequest, ClientResponse, ReadMode},
     time::{Span, Time},
 };
-use iosdb_store::{Transaction, codec::encode_list};
+use iosdb_store::{Transaction, encode_list};
 use std::{future::poll_fn, pin::pin, task::Poll};
 
 /// How long the cluster may take to execute a request, as in etcd with its default settings.

@@ -11,7 +11,7 @@ use crate::{
     },
 };
 use iosdb_core::{client::Ask, ids::LeaseId, message::ReadMode, time::Span};
-use iosdb_store::{List, Operation, codec::encode_list};
+use iosdb_store::{List, Operation, encode_list};
 
 /// The longest time to live that etcd grants, in seconds. Ios shortens it to a hundred years.
 const TTL_MAX: i64 = 9_000_000_000;

@@ -88,8 +88,10 @@ async fn hash_at(call: &Call, mut at: Revision) -> Result<(u32, Revision, Revisi
         }
         let OperationResult::Found(found) = only_result(&reply)? else { return Err(error::UNEXPECTED) };
         for pair in found.pairs.items() {
-            let marks = pair.marks;
-            for number in [marks.created.0, marks.modified.0, marks.version, marks.lease.0, pair.key.len() as u64] {
+            let metadata = pair.metadata;
+            for number in
+                [metadata.created.0, metadata.modified.0, metadata.version, metadata.lease.0, pair.key.len() as u64]
+            {
                 hash.update(&number.to_le_bytes());
             }
             hash.update(pair.key);

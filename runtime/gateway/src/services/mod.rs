@@ -22,7 +22,7 @@ use crate::{
     },
 };
 use bytes::Bytes;
-use iosdb_store::{Keys, Operation, Outcome as OperationResult, Pair, Reply, codec::encode_list};
+use iosdb_store::{Keys, Operation, OperationReply as OperationResult, Pair, Reply, encode_list};
 use prost::Message;
 
 /// The function that serves a method, by the path of its requests.
@@ -149,10 +149,10 @@ fn only_result(reply: &Bytes) -> Result<OperationResult<'_>, Error> {
 fn key_value(reply: &Bytes, pair: Pair<'_>) -> KeyValue {
     KeyValue {
         key: reply.slice_ref(pair.key),
-        create_revision: pair.marks.created.0.cast_signed(),
-        mod_revision: pair.marks.modified.0.cast_signed(),
-        version: pair.marks.version.cast_signed(),
+        create_revision: pair.metadata.created.0.cast_signed(),
+        mod_revision: pair.metadata.modified.0.cast_signed(),
+        version: pair.metadata.version.cast_signed(),
         value: reply.slice_ref(pair.value),
-        lease: pair.marks.lease.0.cast_signed(),
+        lease: pair.metadata.lease.0.cast_signed(),
     }
 }

@@ -20,7 +20,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{client::Ask, ids::Revision, message::ReadMode};
-use iosdb_store::{By, Found, Operation, Order, Part, Range, codec::Item as _};
+use iosdb_store::{By, Codec as _, Found, Operation, Order, Part, Range};
 
 /// How a range is read.
 #[derive(Clone, Copy, PartialEq, Eq)]

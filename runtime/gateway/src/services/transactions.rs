@@ -20,7 +20,7 @@ use iosdb_core::{
     ids::{LeaseId, Revision},
 };
 use iosdb_store as store;
-use iosdb_store::{Keys, List, OPERATIONS_MAX, Operation, Range, Relation, Target, codec::Item as _};
+use iosdb_store::{Codec as _, Keys, List, OPERATIONS_MAX, Operation, Range, Relation, Target};
 use std::collections::BTreeSet;
 
 /// Most compares, and most operations of each branch. This is etcd's default.

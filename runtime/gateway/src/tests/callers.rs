@@ -5,7 +5,7 @@ use crate::messages::etcdserverpb::{
     MemberListRequest, PutRequest, RangeRequest, WatchCreateRequest, WatchRequest, watch_request::RequestUnion,
 };
 use iosdb_core::{caller::Caller, client::Ask, ids::ConnectionId, message::Body, time::Span};
-use iosdb_store::{Operation, codec::encode_list};
+use iosdb_store::{Operation, encode_list};
 use prost::Message;
 
 const OTHER: ConnectionId = ConnectionId(8);

@@ -10,7 +10,7 @@ use crate::{
     },
 };
 use iosdb_core::{ids::ConnectionId, service::Access};
-use iosdb_store::{Operation, codec::encode_list};
+use iosdb_store::{Operation, encode_list};
 
 const MIB: usize = 1 << 20;
 

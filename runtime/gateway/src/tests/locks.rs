@@ -13,7 +13,7 @@ use crate::{
     },
 };
 use iosdb_core::{service::Access, time::Span};
-use iosdb_store::{Operation, codec::encode_list};
+use iosdb_store::{Operation, encode_list};
 use std::collections::BTreeSet;
 
 fn world() -> World {

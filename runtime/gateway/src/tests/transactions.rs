@@ -172,6 +172,6 @@ fn put_may_follow_an_open_ended_delete() {
     let mut world = World::new();
     world.put("b", "old");
     assert!(execute(&mut world, &then(vec![delete("a", "\0"), put("b")])).is_ok());
-    let (value, marks) = world.store.get(b"b").unwrap();
-    assert_eq!((value, marks.version, marks.created.0), (&b"v"[..], 1, 3));
+    let (value, metadata) = world.store.get(b"b").unwrap();
+    assert_eq!((value, metadata.version, metadata.created.0), (&b"v"[..], 1, 3));
 }

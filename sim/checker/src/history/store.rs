@@ -9,9 +9,7 @@ use super::{Answer, Marks, Outcome, Verb};
 use bytes::Bytes;
 use iosdb_core::{backup::DISTANCE, ids::Revision};
 use iosdb_store as store;
-use iosdb_store::{
-    BadRequest, Found, Keys, Operation, Part, Range, Reply, Transaction, codec::Item, reply::BadReply, request::check,
-};
+use iosdb_store::{BadReply, BadRequest, Codec, Found, Keys, Operation, Part, Range, Reply, Transaction, check};
 
 /// Encodes a request. The store refuses one that writes a key twice, so no history may contain it.
 pub fn encode_request(verbs: &[Verb]) -> Result<Bytes, BadRequest> {
@@ -65,27 +63,30 @@ pub fn done(request: &[Verb], revision: Revision, reply: &[u8]) -> Result<Outcom
     Ok(Outcome::Done { revision: Some(revision), answers })
 }
 
-fn answer(verb: &Verb, revision: u64, outcome: &store::Outcome<'_>) -> Option<Answer> {
+fn answer(verb: &Verb, revision: u64, outcome: &store::OperationReply<'_>) -> Option<Answer> {
     Some(match (verb, outcome) {
-        (Verb::Get { .. }, store::Outcome::Found(found)) => match found.first() {
-            Some(pair) => Answer::Value { value: pair.value.into(), marks: Some(marks(&pair.marks)) },
+        (Verb::Get { .. }, store::OperationReply::Found(found)) => match found.first() {
+            Some(pair) => Answer::Value { value: pair.value.into(), marks: Some(marks(&pair.metadata)) },
             None if found.more => Answer::Omitted,
             None => Answer::Missing,
         },
-        (Verb::Exists { .. }, store::Outcome::Found(found)) if found.more => Answer::Omitted,
-        (Verb::Exists { .. }, store::Outcome::Found(found)) => {
+        (Verb::Exists { .. }, store::OperationReply::Found(found)) if found.more => Answer::Omitted,
+        (Verb::Exists { .. }, store::OperationReply::Found(found)) => {
             Answer::Exists { there: found.count > 0, modified: modified(found) }
         }
-        (Verb::Count, store::Outcome::Found(found)) => Answer::Count(found.count),
-        (Verb::List { .. }, store::Outcome::Found(found)) => {
-            let pairs = found.pairs.items().map(|pair| (pair.key.into(), pair.value.into(), Some(marks(&pair.marks))));
+        (Verb::Count, store::OperationReply::Found(found)) => Answer::Count(found.count),
+        (Verb::List { .. }, store::OperationReply::Found(found)) => {
+            let pairs =
+                found.pairs.items().map(|pair| (pair.key.into(), pair.value.into(), Some(marks(&pair.metadata))));
             Answer::List { pairs: pairs.collect(), more: found.more }
         }
-        (Verb::Put { .. }, store::Outcome::Written { .. }) => Answer::Written { modified: Some(revision) },
-        (Verb::Delete { .. }, store::Outcome::Deleted(found)) => Answer::Deleted { found: found.count > 0 },
-        (Verb::Cas { .. }, store::Outcome::Branch { held: true, .. }) => Answer::Swapped { modified: Some(revision) },
-        (Verb::Cas { .. }, store::Outcome::Branch { held: false, outcomes }) => match &outcomes[..] {
-            [store::Outcome::Found(found)] => Answer::NotSwapped { modified: modified(found) },
+        (Verb::Put { .. }, store::OperationReply::Written { .. }) => Answer::Written { modified: Some(revision) },
+        (Verb::Delete { .. }, store::OperationReply::Deleted(found)) => Answer::Deleted { found: found.count > 0 },
+        (Verb::Cas { .. }, store::OperationReply::Branch { held: true, .. }) => {
+            Answer::Swapped { modified: Some(revision) }
+        }
+        (Verb::Cas { .. }, store::OperationReply::Branch { held: false, outcomes }) => match &outcomes[..] {
+            [store::OperationReply::Found(found)] => Answer::NotSwapped { modified: modified(found) },
             _ => return None,
         },
         _ => return None,
@@ -93,10 +94,10 @@ fn answer(verb: &Verb, revision: u64, outcome: &store::Outcome<'_>) -> Option<An
 }
 
 fn modified(found: &Found<'_>) -> Option<u64> {
-    found.first().map(|pair| marks(&pair.marks).modified)
+    found.first().map(|pair| marks(&pair.metadata).modified)
 }
 
-fn marks(marks: &store::Marks) -> Marks {
+fn marks(marks: &store::Metadata) -> Marks {
     Marks { created: changes(marks.created), modified: changes(marks.modified), version: marks.version }
 }
 

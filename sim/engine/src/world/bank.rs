@@ -17,7 +17,7 @@ use iosdb_core::{
     time::{Span, Time},
 };
 use iosdb_store as store;
-use iosdb_store::{Event, Keys, List, Operation, Range, Reply, Store, codec::encode_list, request::encode};
+use iosdb_store::{Event, Keys, List, Operation, Range, Reply, Store, encode, encode_list};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The accounts. Their values are numbers.
@@ -110,7 +110,7 @@ fn time_left(store: &Store, lease: LeaseId) -> Option<Span> {
     store.query(&encode_list(&[Operation::ShowLease { lease, keys: false }]), &mut reply);
     match Reply::decode(&reply) {
         Ok(Reply::Outcomes(outcomes)) => match outcomes[..] {
-            [store::Outcome::Lease { left, .. }] => Some(left),
+            [store::OperationReply::Lease { left, .. }] => Some(left),
             _ => None,
         },
         _ => None,
@@ -197,7 +197,7 @@ impl World {
             let reply = Reply::decode(reply);
             let is_right = match &reply {
                 Ok(Reply::Outcomes(outcomes)) => match &outcomes[..] {
-                    [store::Outcome::Found(found)] => self.past.was(at, ACCOUNTS, found.pairs.items()),
+                    [store::OperationReply::Found(found)] => self.past.was(at, ACCOUNTS, found.pairs.items()),
                     _ => false,
                 },
                 _ => false,
@@ -223,7 +223,7 @@ impl World {
         while let Some(Event { revision, pair, deleted, .. }) = events.next() {
             self.ledger.record(pair.key, (!deleted).then_some(pair.value));
             if pair.key.starts_with(PAIRS) && !deleted {
-                self.ledger.leases.entry(pair.marks.lease).or_insert_with(|| (pair.key.to_vec(), None));
+                self.ledger.leases.entry(pair.metadata.lease).or_insert_with(|| (pair.key.to_vec(), None));
             }
             if events.peek().is_some_and(|next| next.revision == revision) {
                 continue;

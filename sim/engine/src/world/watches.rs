@@ -16,7 +16,7 @@ use iosdb_core::{
     service::Service,
     time::Span,
 };
-use iosdb_store::{Event, Keys, List, Marks, Pair, Watch};
+use iosdb_store::{Event, Keys, List, Metadata, Pair, Watch};
 use std::collections::BTreeMap;
 
 /// The longest time that a client takes to consume an answer.
@@ -49,12 +49,12 @@ struct Change {
 struct Entry {
     key: Vec<u8>,
     value: Vec<u8>,
-    marks: Marks,
+    metadata: Metadata,
 }
 
 impl Entry {
     fn of(pair: Pair<'_>) -> Self {
-        Self { key: pair.key.to_vec(), value: pair.value.to_vec(), marks: pair.marks }
+        Self { key: pair.key.to_vec(), value: pair.value.to_vec(), metadata: pair.metadata }
     }
 }
 
@@ -105,8 +105,8 @@ impl ChangeLog {
         let fits = self.entries.as_mut().is_none_or(|entries| {
             let key = change.after.key.clone();
             let before = if change.deleted { entries.remove(&key) } else { entries.insert(key, change.after.clone()) };
-            let version = before.as_ref().map_or(0, |before| before.marks.version) + 1;
-            change.before == before && (change.deleted || change.after.marks.version == version)
+            let version = before.as_ref().map_or(0, |before| before.metadata.version) + 1;
+            change.before == before && (change.deleted || change.after.metadata.version == version)
         });
         if is_claim_key(&change.after.key) || is_bank_key(&change.after.key) {
             self.left_out.add(history::store::changes(change.revision), change.before.is_some(), !change.deleted);
@@ -300,12 +300,17 @@ mod tests {
     use super::*;
     use crate::scenario::Scenario;
     use iosdb_core::ids::LeaseId;
-    use iosdb_store::codec::encode_list;
+    use iosdb_store::encode_list;
 
     const fn put<'a>(revision: u64, key: &'a [u8]) -> Event<'a> {
-        let marks =
-            Marks { created: Revision(revision), modified: Revision(revision), version: 1, lease: LeaseId::NONE };
-        Event { revision: Revision(revision), pair: Pair { key, value: b"v", marks }, deleted: false, previous: None }
+        let metadata =
+            Metadata { created: Revision(revision), modified: Revision(revision), version: 1, lease: LeaseId::NONE };
+        Event {
+            revision: Revision(revision),
+            pair: Pair { key, value: b"v", metadata },
+            deleted: false,
+            previous: None,
+        }
     }
 
     /// The changes of the store. Those of revision 3 belong together.

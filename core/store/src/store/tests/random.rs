@@ -46,7 +46,7 @@ fn random_request(random: &mut Random) -> Vec<u8> {
             10 => Operation::PutSequential { prefix: b"k", value: &value, lease },
             _ => Operation::Range(Range::new(Keys::From(&key))),
         };
-        codec::Item::encode(&operation, &mut bytes);
+        Codec::encode(&operation, &mut bytes);
     }
     let alone = match random.below(30) {
         0 | 1 => Operation::Grant { lease: LeaseId(1 + random.below(3)), ttl: Span::secs(1 + random.below(9)) },

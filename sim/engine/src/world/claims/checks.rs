@@ -66,7 +66,7 @@ impl ClaimLog {
             Some(index) if !deleted => Some(std::mem::replace(&mut self.queue[index].value, value)),
             Some(index) => Some(self.queue.remove(index).value),
             None => {
-                let fence = Fence { key: Bytes::copy_from_slice(pair.key), token: pair.marks.created };
+                let fence = Fence { key: Bytes::copy_from_slice(pair.key), token: pair.metadata.created };
                 self.queue.extend((!deleted).then_some(Leader { fence, value }));
                 None
             }

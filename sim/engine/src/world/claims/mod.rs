@@ -25,8 +25,7 @@ use iosdb_core::{
     time::{Span, Time},
 };
 use iosdb_store::{
-    List, Operation, Transaction,
-    codec::encode_list,
+    List, Operation, Transaction, encode_list,
     recipes::{Claim, ClaimOptions, End, Fence, Holding, Observer, Recipe, RecipeInput, RecipeOutput, Report, Target},
 };
 
@@ -285,9 +284,9 @@ impl World {
 
     fn handle_report(&mut self, name: u8, id: u64, clock: Clock, report: Report) {
         let (now, is_healed) = (self.now(), matches!(self.phase, Phase::Liveness(_)));
-        sometimes!(self.outcome, ClaimInDoubt, matches!(report, Report::InDoubt(_)));
+        sometimes!(self.outcome, ClaimInDoubt, matches!(report, Report::Unconfirmed(_)));
         match report {
-            Report::Held(holding) | Report::InDoubt(holding) => {
+            Report::Held(holding) | Report::Unconfirmed(holding) => {
                 self.hold(name, id, Holding { until: clock.when(now, holding.until), ..holding });
             }
             Report::Ended(End::Failed(why)) => {

@@ -3,7 +3,7 @@
 use super::*;
 use crate::scenario::{Scenario, Workload};
 use iosdb_core::ids::{LeaseId, Revision};
-use iosdb_store::{Event, Marks, Pair, recipes::Leader};
+use iosdb_store::{Event, Metadata, Pair, recipes::Leader};
 
 const BROKEN: Option<Oracle> = Some(Oracle::Lock);
 
@@ -18,8 +18,8 @@ fn holding(token: u64, until: Time) -> Holding {
 /// Writes or deletes a key that was created at the revision `token`.
 fn change(world: &mut World, key: &[u8], token: u64, value: Option<&str>) {
     let revision = Revision(token);
-    let marks = Marks { created: revision, modified: revision, version: 1, lease: LeaseId(token) };
-    let pair = Pair { key, value: value.unwrap_or_default().as_bytes(), marks };
+    let metadata = Metadata { created: revision, modified: revision, version: 1, lease: LeaseId(token) };
+    let pair = Pair { key, value: value.unwrap_or_default().as_bytes(), metadata };
     world.check_claim_change(&Event { revision, pair, deleted: value.is_none(), previous: None });
 }
 

@@ -16,7 +16,7 @@ use iosdb_core::{
     message::{Admin, Body, ClientRequest, ClientResponse, ReadMode, Refusal, RequestKey},
     time::Span,
 };
-use iosdb_store::{Operation, request};
+use iosdb_store::Operation;
 
 /// The tag of every transfer command.
 pub(super) const TRANSFER: u64 = 0;
@@ -42,7 +42,7 @@ impl Fault for Inspect {
 fn questions() -> Vec<ClientRequest> {
     // Sessions are registered at an index from 1 on, so nobody has this one.
     let session = SessionId { index: Index::ZERO, position: 0 };
-    let long = request::encode(&[Operation::get(&LONG_KEY)]).expect("it has an operation");
+    let long = iosdb_store::encode(&[Operation::get(&LONG_KEY)]).expect("it has an operation");
     vec![
         ClientRequest::new(1, Body::Hello),
         ClientRequest::new(2, Admin::Status),
