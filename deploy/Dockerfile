@@ -18,5 +18,5 @@ VOLUME /var/lib/ios
 # SIGTERM: the node hands its leadership over, finishes what is in flight, and exits 0.
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["ios"]
-# A cluster of one has nobody to join, so an empty volume founds a new one.
+# A cluster of one has nobody to join, so an empty volume bootstraps a new one.
 CMD ["serve", "--init", "--id", "0", "--data", "/var/lib/ios/data"]

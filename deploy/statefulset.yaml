@@ -54,7 +54,7 @@ metadata:
 spec:
   serviceName: ios
   replicas: 3
-  # The first members found the cluster together, so none waits for another one to be ready.
+  # The first members bootstrap the cluster together, so none waits for another one to be ready.
   podManagementPolicy: Parallel
   selector:
     matchLabels:

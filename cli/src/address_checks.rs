@@ -113,7 +113,7 @@ fn is_loopback_everywhere(address: &str) -> bool {
 
 /// A member that moves listens at its new address only after its restart. So a closed port is fine for it.
 fn check_port(roster: &Roster, id: NodeId, port: Port, address: &str) -> Result<(), String> {
-    let cluster = roster.founded.as_ref().map(|founded| founded.cluster);
+    let cluster = roster.bootstrapped.as_ref().map(|bootstrapped| bootstrapped.cluster);
     match ask(address, &ClientRequest::new(0, Body::Members), TIMEOUT) {
         Ok(ClientResponse::Members { cluster: Some(its), .. }) if cluster.is_some_and(|ours| ours != its.id) => {
             Err("a member of another cluster answers there".to_owned())

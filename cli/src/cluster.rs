@@ -3,7 +3,7 @@
 use crate::{
     config,
     connection::endpoints,
-    exit::{Exit, Failure},
+    exit::{CommandError, Exit},
     options::{Format, Global},
     output::line,
 };
@@ -35,7 +35,7 @@ pub enum Cluster {
     Upgrade,
 }
 
-pub fn run(global: &Global, command: &Cluster) -> Result<Exit, Failure> {
+pub fn run(global: &Global, command: &Cluster) -> Result<Exit, CommandError> {
     match command {
         Cluster::Show => print(&in_force(global)?, global),
         Cluster::Set { settings } => {
@@ -47,7 +47,7 @@ pub fn run(global: &Global, command: &Cluster) -> Result<Exit, Failure> {
 }
 
 /// The newest configuration under which any member votes.
-pub fn in_force(global: &Global) -> Result<InForce, Failure> {
+pub fn in_force(global: &Global) -> Result<InForce, CommandError> {
     let mut errors = Vec::new();
     let answers = endpoints(global)?.into_iter().filter_map(|endpoint| {
         let error = match ask(endpoint.as_str(), &ClientRequest::new(0, Admin::Roster), global.timeout) {
@@ -60,20 +60,20 @@ pub fn in_force(global: &Global) -> Result<InForce, Failure> {
         None
     });
     let newest = answers.max_by_key(|answer| answer.epoch);
-    newest.ok_or_else(|| Failure::new(Exit::Unreachable, format!("no member answers; {}", errors.join("; "))))
+    newest.ok_or_else(|| CommandError::new(Exit::Unreachable, format!("no member answers; {}", errors.join("; "))))
 }
 
 /// A client for the configuration of the cluster that the command line names.
-pub fn operator(global: &Global) -> Result<Operator, Failure> {
+pub fn operator(global: &Global) -> Result<Operator, CommandError> {
     Ok(Operator::connect(endpoints(global)?, global.timeout.into())?)
 }
 
 /// Changes the configuration, and waits until the new one is in force.
-pub fn edit(global: &Global, edit: &Edit, force: bool) -> Result<Changed, Failure> {
+pub fn edit(global: &Global, edit: &Edit, force: bool) -> Result<Changed, CommandError> {
     Ok(operator(global)?.change(edit, force)?)
 }
 
-impl From<ChangeError> for Failure {
+impl From<ChangeError> for CommandError {
     fn from(error: ChangeError) -> Self {
         let exit = match error {
             ChangeError::Unreachable(_) => Exit::Unreachable,
@@ -81,12 +81,12 @@ impl From<ChangeError> for Failure {
             ChangeError::Edit(_) | ChangeError::NotDone(_) => Exit::NotDone,
             ChangeError::Unknown(_) => Exit::Unknown,
         };
-        Failure::new(exit, error.to_string())
+        CommandError::new(exit, error.to_string())
     }
 }
 
-fn upgrade(global: &Global) -> Result<Exit, Failure> {
-    let now = edit(global, &Edit { level: level::NEWEST, ..Edit::default() }, false)?.after;
+fn upgrade(global: &Global) -> Result<Exit, CommandError> {
+    let now = edit(global, &Edit { level: level::NEWEST_LEVEL, ..Edit::default() }, false)?.after;
     match global.output.unwrap_or(Format::Simple) {
         Format::Json => line(serde_json::json!({ "level": now.level, "epoch": now.in_force.epoch.0 }))?,
         Format::Simple | Format::Table | Format::Wide => line(format_args!("the cluster has level {}", now.level))?,
@@ -94,7 +94,7 @@ fn upgrade(global: &Global) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
-fn print(in_force: &InForce, global: &Global) -> Result<Exit, Failure> {
+fn print(in_force: &InForce, global: &Global) -> Result<Exit, CommandError> {
     let values = config::cluster_values(&in_force.draft);
     match global.output.unwrap_or(Format::Simple) {
         Format::Json => {
@@ -114,6 +114,6 @@ fn print(in_force: &InForce, global: &Global) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
-pub fn print_epoch(InForce { epoch, first, .. }: &InForce) -> Result<(), Failure> {
+pub fn print_epoch(InForce { epoch, first, .. }: &InForce) -> Result<(), CommandError> {
     line(format_args!("epoch {epoch} is in force from index {first} on"))
 }

@@ -2,7 +2,7 @@
 
 use crate::{
     config::{CLIENT_PORT, ClusterFile, ConfigError, PEER_PORT},
-    exit::{Exit, Failure},
+    exit::{CommandError, Exit},
     options::Global,
 };
 use bytes::Bytes;
@@ -28,14 +28,14 @@ const MEMBER_TIMEOUT: Span = Span::millis(250);
 /// Longest wait for the end of a session. A session that is not closed expires.
 pub const CLOSE_TIMEOUT: Span = Span::millis(200);
 
-impl From<ConfigError> for Failure {
+impl From<ConfigError> for CommandError {
     fn from(error: ConfigError) -> Self {
-        Failure::new(Exit::Usage, error.to_string())
+        CommandError::new(Exit::Usage, error.to_string())
     }
 }
 
 /// Reads the configuration file of `--config`, or returns the built-in configuration.
-pub fn file(global: &Global) -> Result<ClusterFile, Failure> {
+pub fn file(global: &Global) -> Result<ClusterFile, CommandError> {
     match &global.config {
         Some(path) => Ok(ClusterFile::load(path)?),
         None => Ok(ClusterFile::built_in()?),
@@ -48,7 +48,7 @@ pub fn client_options(global: &Global) -> ClientOptions {
 }
 
 /// Client addresses as `host:port`: from `--endpoints`, the configuration file, or the default ports of this machine.
-pub fn endpoints(global: &Global) -> Result<Vec<String>, Failure> {
+pub fn endpoints(global: &Global) -> Result<Vec<String>, CommandError> {
     match &global.config {
         _ if !global.endpoints.is_empty() => Ok(global.endpoints.clone()),
         None => Ok(local_endpoints()),
@@ -85,7 +85,7 @@ fn members_among(listening: Vec<String>) -> Vec<String> {
 }
 
 /// Fails if each of these endpoints answers as another kind of port, because no retry helps then.
-pub fn check_ports(endpoints: &[String]) -> Result<(), Failure> {
+pub fn check_ports(endpoints: &[String]) -> Result<(), CommandError> {
     let wrong = |endpoint: &String| {
         let answer = ask(endpoint.as_str(), &ClientRequest::new(0, Body::Members), MEMBER_TIMEOUT);
         let error = std::io::Error::from(answer.err()?).to_string();
@@ -93,12 +93,12 @@ pub fn check_ports(endpoints: &[String]) -> Result<(), Failure> {
     };
     let Some(all) = endpoints.iter().map(wrong).collect::<Option<Vec<_>>>() else { return Ok(()) };
     let message = format!("{}. Name the `client` address of a member with --endpoints", all.join("; "));
-    Err(Failure::new(Exit::Unreachable, message))
+    Err(CommandError::new(Exit::Unreachable, message))
 }
 
 /// Resolves `host:port`.
-pub fn resolve(text: &str) -> Result<SocketAddr, Failure> {
-    let wrong = |why: String| Failure::new(Exit::Usage, format!("address \"{text}\": {why}; expected HOST:PORT"));
+pub fn resolve(text: &str) -> Result<SocketAddr, CommandError> {
+    let wrong = |why: String| CommandError::new(Exit::Usage, format!("address \"{text}\": {why}; expected HOST:PORT"));
     names::resolve(text).map_err(|error| wrong(error.to_string()))
 }
 
@@ -121,10 +121,10 @@ pub struct Answer {
 
 impl Connection {
     /// A client of the cluster that the command line names. It connects with the first request.
-    pub fn open(global: &Global) -> Result<Self, Failure> {
+    pub fn open(global: &Global) -> Result<Self, CommandError> {
         let endpoints = endpoints(global)?;
         let client = Driver::new(&endpoints, client_options(global).into())
-            .map_err(|error| Failure::system("create a client", error))?;
+            .map_err(|error| CommandError::system("create a client", error))?;
         Ok(Self {
             client,
             options: client_options(global),
@@ -135,7 +135,7 @@ impl Connection {
         })
     }
 
-    pub fn ask(&mut self, access: Access, request: Bytes) -> Result<Answer, Failure> {
+    pub fn ask(&mut self, access: Access, request: Bytes) -> Result<Answer, CommandError> {
         let mut answers = self.ask_all(access, [request])?;
         Ok(answers.pop().expect("one for each request"))
     }
@@ -146,7 +146,7 @@ impl Connection {
         &mut self,
         access: Access,
         requests: impl IntoIterator<Item = Bytes>,
-    ) -> Result<Vec<Answer>, Failure> {
+    ) -> Result<Vec<Answer>, CommandError> {
         let ask = match access {
             Access::Write => Ask::Write,
             Access::Read => Ask::Read(self.read),
@@ -161,12 +161,12 @@ impl Connection {
         &mut self,
         operation: OperationId,
         outcomes: &mut BTreeMap<OperationId, Outcome>,
-    ) -> Result<Answer, Failure> {
+    ) -> Result<Answer, CommandError> {
         let outcome = loop {
             outcomes.extend(self.client.completions().map(|completion| (completion.operation, completion.outcome)));
             match outcomes.remove(&operation) {
                 Some(outcome) => break outcome,
-                None => self.client.turn(None).map_err(|error| Failure::system("wait for an answer", error))?,
+                None => self.client.turn(None).map_err(|error| CommandError::system("wait for an answer", error))?,
             }
             let has_wrong_port = self.client.connection_errors().any(|(_, error)| error.starts_with(WRONG_PORT));
             if has_wrong_port
@@ -175,7 +175,7 @@ impl Connection {
             {
                 // The operation must not be sent later, when the interactive client goes on.
                 self.client = Driver::new(&self.endpoints, self.options.clone().into())
-                    .map_err(|error| Failure::system("create a client", error))?;
+                    .map_err(|error| CommandError::system("create a client", error))?;
                 self.is_checked = false;
                 return Err(failure);
             }
@@ -185,8 +185,8 @@ impl Connection {
                 self.is_checked = true;
                 Ok(Answer { revision, reply })
             }
-            Outcome::NotDone { why } => Err(self.with_connection_errors(Failure::not_done(&why))),
-            Outcome::Unknown { why } => Err(self.with_connection_errors(Failure::unknown(&why))),
+            Outcome::NotDone { why } => Err(self.with_connection_errors(CommandError::not_done(&why))),
+            Outcome::Unknown { why } => Err(self.with_connection_errors(CommandError::unknown(&why))),
         }
     }
 
@@ -198,7 +198,7 @@ impl Connection {
         }
     }
 
-    fn with_connection_errors(&self, mut failure: Failure) -> Failure {
+    fn with_connection_errors(&self, mut failure: CommandError) -> CommandError {
         // The message may name the error at an endpoint already.
         let more = self.client.connection_errors().filter(|(address, _)| !failure.message.contains(address));
         let more: String = more.map(|(address, error)| format!("; {address}: {error}")).collect();

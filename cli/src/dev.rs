@@ -5,7 +5,7 @@
 use crate::{
     children::program::own_path,
     config::{ClusterFile, Listen},
-    exit::{Exit, Failure},
+    exit::{CommandError, Exit},
     options::Global,
     output::{line, notice},
     serve_command::ServeCommand,
@@ -60,7 +60,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    fn of(global: &Global, dev: &Dev) -> Result<Self, Failure> {
+    fn of(global: &Global, dev: &Dev) -> Result<Self, CommandError> {
         let (settings, members) = match &global.config {
             Some(path) => ClusterFile::without_members(path)?,
             None => (String::new(), 3),
@@ -69,14 +69,14 @@ impl Cluster {
         if u16::from(nodes) > PEER_PORT_OFFSET {
             let why =
                 format!("a local cluster has at most {PEER_PORT_OFFSET} members, not {nodes}; choose fewer with -n");
-            return Err(Failure::new(Exit::Usage, why));
+            return Err(CommandError::new(Exit::Usage, why));
         }
         if dev.base_port.checked_add(HTTP_PORT_OFFSET + u16::from(nodes)).is_none() {
             let why = format!(
                 "base port {} is too high for {nodes} members; choose a lower one with --base-port",
                 dev.base_port
             );
-            return Err(Failure::new(Exit::Usage, why));
+            return Err(CommandError::new(Exit::Usage, why));
         }
         let mut command = format!("{} dev -n {nodes}", quoted(&shell_commands::program()));
         if dev.base_port != crate::config::CLIENT_PORT {
@@ -112,7 +112,7 @@ impl Cluster {
 
     /// Fails if another process uses one of the ports, and suggests free ones, unless the cluster has data: then its
     /// ports are fixed.
-    fn check_ports(&self, has_data: bool) -> Result<(), Failure> {
+    fn check_ports(&self, has_data: bool) -> Result<(), CommandError> {
         let Some(taken) = self.ports(self.base_port).find(|port| !is_free(port)) else { return Ok(()) };
         let mut why = format!(
             "port {taken} of this machine is in use, perhaps by another `ios dev`. Stop that process; to find it: {}",
@@ -127,7 +127,7 @@ impl Cluster {
                 self.nodes
             );
         }
-        Err(Failure::new(Exit::Usage, why))
+        Err(CommandError::new(Exit::Usage, why))
     }
 }
 
@@ -135,7 +135,7 @@ fn is_free(port: &u16) -> bool {
     TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok()
 }
 
-pub fn run(global: &Global, dev: &Dev) -> Result<Exit, Failure> {
+pub fn run(global: &Global, dev: &Dev) -> Result<Exit, CommandError> {
     let mut cluster = Cluster::of(global, dev)?;
     cluster.check_ports(dev.data.is_some())?;
     cluster.choose_etcd_ports();
@@ -148,9 +148,9 @@ pub fn run(global: &Global, dev: &Dev) -> Result<Exit, Failure> {
             if let Some(owner) = Owner::other_than_root(data).filter(|_| data.exists()) {
                 let error = DirectoryError::OtherOwner { path: data.clone(), owner };
                 let command = shell_commands::as_user(owner, &shell_commands::own_command());
-                return Err(Failure::new(Exit::Usage, format!("{error}. Run it as that user: {command}")));
+                return Err(CommandError::new(Exit::Usage, format!("{error}. Run it as that user: {command}")));
             }
-            let failed = |error| Failure::system(&format!("make {}", data.display()), error);
+            let failed = |error| CommandError::system(&format!("make {}", data.display()), error);
             fs::create_dir_all(data).map_err(failed)?;
             std::path::absolute(data).map_err(failed)?
         }
@@ -163,7 +163,7 @@ pub fn run(global: &Global, dev: &Dev) -> Result<Exit, Failure> {
     outcome
 }
 
-fn run_in(global: &Global, cluster: &Cluster, members: &mut Members, stop: &AtomicBool) -> Result<Exit, Failure> {
+fn run_in(global: &Global, cluster: &Cluster, members: &mut Members, stop: &AtomicBool) -> Result<Exit, CommandError> {
     let config = members.launched.config();
     write_config(cluster, &config)?;
     for id in 0..cluster.nodes {
@@ -174,7 +174,7 @@ fn run_in(global: &Global, cluster: &Cluster, members: &mut Members, stop: &Atom
 }
 
 /// Writes `ios.toml`. If it exists, checks that it describes the same cluster, which then continues.
-fn write_config(cluster: &Cluster, path: &Path) -> Result<(), Failure> {
+fn write_config(cluster: &Cluster, path: &Path) -> Result<(), CommandError> {
     let mut text = cluster.settings.clone();
     if !text.is_empty() {
         text.push('\n');
@@ -191,11 +191,11 @@ fn write_config(cluster: &Cluster, path: &Path) -> Result<(), Failure> {
     // The ports for clients of etcd depend on which ones are free.
     let fixed = |text: &str| text.lines().filter(|line| !line.starts_with("etcd = ")).collect::<Vec<_>>().join("\n");
     let write =
-        |text| fs::write(path, text).map_err(|error| Failure::system(&format!("write {}", path.display()), error));
+        |text| fs::write(path, text).map_err(|error| CommandError::system(&format!("write {}", path.display()), error));
     match fs::read_to_string(path) {
         Ok(there) if there == text => Ok(()),
         Ok(there) if fixed(&there) == fixed(&text) => write(text),
-        Ok(_) => Err(Failure::new(
+        Ok(_) => Err(CommandError::new(
             Exit::Usage,
             format!(
                 "{} describes another cluster than {} members from port {} on. Use the options that this directory was \
@@ -221,14 +221,14 @@ struct Members {
 
 impl Members {
     /// Starts the member with the next id.
-    fn start(&mut self, global: &Global, client: SocketAddr) -> Result<(), Failure> {
+    fn start(&mut self, global: &Global, client: SocketAddr) -> Result<(), CommandError> {
         let member = self.launched.add(client);
         let (level, listen) = (global.log.as_deref().unwrap_or("info"), Listen::default());
         let (id, config, data) = (NodeId(member.id), Some(&*member.config), &member.data);
         let restart = ServeCommand { id, config, data, listen: &listen, log: Some(level) }.text().ok_or_else(|| {
             let why =
                 format!("the path {} has unprintable characters; choose another directory with --data", data.display());
-            Failure::new(Exit::Usage, why)
+            CommandError::new(Exit::Usage, why)
         })?;
         // The member stays in this process group, so that Ctrl-Z pauses the whole cluster.
         member.spawn(member.serve_command().args(["--init", "--log", level]))?;
@@ -305,7 +305,7 @@ impl Members {
     }
 }
 
-fn announce(cluster: &Cluster, members: &Members, config: &Path) -> Result<(), Failure> {
+fn announce(cluster: &Cluster, members: &Members, config: &Path) -> Result<(), CommandError> {
     line(format_args!(
         "cluster of {} in {}; press Ctrl-C to stop it",
         cluster.nodes,
@@ -346,7 +346,7 @@ fn etcd_endpoints(cluster: &Cluster) -> String {
 }
 
 /// Reports members that end, until `stop` is set or all have ended.
-fn supervise(members: &mut Members, stop: &AtomicBool) -> Result<Exit, Failure> {
+fn supervise(members: &mut Members, stop: &AtomicBool) -> Result<Exit, CommandError> {
     let mut ready = false;
     while !stop.load(Ordering::Acquire) {
         members.report_exits();

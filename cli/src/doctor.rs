@@ -2,7 +2,7 @@
 
 use crate::{
     diagnosis::{Finding, MEMBER_DOWN, diagnose},
-    exit::{Exit, Failure},
+    exit::{CommandError, Exit},
     health::ClusterHealth,
     members::{Member, leader, statuses},
     options::{Format, Global},
@@ -13,7 +13,7 @@ use iosdb_core::time::Span;
 use iosdb_server::conditions::{COMMITS_STALLED, NO_LEADER};
 use serde_json::{Value, json};
 
-pub fn run(global: &Global) -> Result<Exit, Failure> {
+pub fn run(global: &Global) -> Result<Exit, CommandError> {
     let ClusterHealth { members, commit } = ClusterHealth::check(global)?;
     let lost = if commit.is_err() { lost_quorum(global, &members) } else { None };
     let findings = examine(&members, &commit, lost);

@@ -51,13 +51,13 @@ impl From<Exit> for ExitCode {
 
 /// The error of a command: its exit code and message.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Failure {
+pub struct CommandError {
     pub exit: Exit,
     /// Empty if nothing is to be printed, for example after the reader of a pipe has gone.
     pub message: String,
 }
 
-impl Failure {
+impl CommandError {
     pub fn new(exit: Exit, message: impl Into<String>) -> Self {
         Self { exit, message: message.into() }
     }
@@ -127,13 +127,13 @@ impl Failure {
     }
 }
 
-impl From<LaunchError> for Failure {
+impl From<LaunchError> for CommandError {
     fn from(error: LaunchError) -> Self {
         Self::new(Exit::Error, error.to_string())
     }
 }
 
-impl fmt::Display for Failure {
+impl fmt::Display for CommandError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.message)
     }
@@ -146,7 +146,7 @@ mod tests {
 
     #[test]
     fn no_answer_and_a_refusal_have_different_exit_codes() {
-        let exit = |why| Failure::not_done(&why).exit;
+        let exit = |why| CommandError::not_done(&why).exit;
         assert_eq!(exit(WhyNotDone::Deadline { last: None }), Exit::Unreachable);
         assert_eq!(exit(WhyNotDone::Deadline { last: Some(Refusal::NotReady) }), Exit::Unreachable);
         assert_eq!(exit(WhyNotDone::Deadline { last: Some(Refusal::OVERLOADED) }), Exit::NotDone);
@@ -155,7 +155,7 @@ mod tests {
 
     #[test]
     fn a_refused_disk_and_a_wrong_file_have_different_numbers() {
-        let exit = |why| Failure::fence(&Fault::Refused { by: NodeId(1), why }).exit;
+        let exit = |why| CommandError::fence(&Fault::Refused { by: NodeId(1), why }).exit;
         assert_eq!(exit(LinkRefusal::Disk), Exit::Disk);
         assert_eq!(exit(LinkRefusal::Incarnation), Exit::Disk);
         assert_eq!(exit(LinkRefusal::Genesis), Exit::Usage);

@@ -2,7 +2,7 @@
 
 use crate::{
     diagnosis::diagnose,
-    exit::{Exit, Failure},
+    exit::{CommandError, Exit},
     members::{Member, ask_all, leader, statuses},
     options::{Format, Global},
     output::{columns, data, format_span, line},
@@ -26,7 +26,7 @@ const WAIT_EVERY: Duration = Duration::from_millis(250);
 const CHECK_MIN: Span = Span::secs(1);
 
 /// With `wait`, checks again until all is well or that time is over, and prints the last result.
-pub fn run(global: &Global, wait: Option<Span>) -> Result<Exit, Failure> {
+pub fn run(global: &Global, wait: Option<Span>) -> Result<Exit, CommandError> {
     let mut clock = Clock::default();
     let deadline = wait.map(|wait| clock.now() + wait);
     let (health, lines) = loop {
@@ -57,7 +57,7 @@ pub fn run(global: &Global, wait: Option<Span>) -> Result<Exit, Failure> {
     })
 }
 
-fn check_once(global: &Global) -> Result<(ClusterHealth, Vec<Line>), Failure> {
+fn check_once(global: &Global) -> Result<(ClusterHealth, Vec<Line>), CommandError> {
     let health = ClusterHealth::check(global)?;
     let mut lines = health.lines();
     let mut clock = Clock::default();
@@ -84,7 +84,7 @@ pub struct ClusterHealth {
 
 impl ClusterHealth {
     /// Asks all members for their reports and tries a commit, until one succeeds or `--timeout` is over.
-    pub fn check(global: &Global) -> Result<Self, Failure> {
+    pub fn check(global: &Global) -> Result<Self, CommandError> {
         let mut clock = Clock::default();
         let deadline = clock.now() + global.timeout;
         loop {

@@ -4,7 +4,7 @@
 //! so the file system may be read-only.
 
 use crate::{
-    exit::{Exit, Failure},
+    exit::{CommandError, Exit},
     options::{Format, Global},
     output::{columns, data, line},
 };
@@ -24,7 +24,7 @@ use std::{collections::BTreeSet, path::Path};
 /// Files are read in pieces of this many bytes, because disks lose data in pages. An unreadable page costs only itself.
 const PAGE: usize = 4096;
 
-pub fn inspect(global: &Global, path: &Path) -> Result<Exit, Failure> {
+pub fn inspect(global: &Global, path: &Path) -> Result<Exit, CommandError> {
     let directory = DataDirectory::read(path)?;
     match global.output.unwrap_or(Format::Table) {
         Format::Json => line(directory.to_json())?,
@@ -33,7 +33,7 @@ pub fn inspect(global: &Global, path: &Path) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
-pub fn fsck(global: &Global, path: &Path) -> Result<Exit, Failure> {
+pub fn fsck(global: &Global, path: &Path) -> Result<Exit, CommandError> {
     let problems = DataDirectory::read(path)?.problems();
     match global.output.unwrap_or(Format::Table) {
         Format::Json => line(Value::from_iter(problems.iter().map(String::as_str)))?,
@@ -48,7 +48,7 @@ pub fn fsck(global: &Global, path: &Path) -> Result<Exit, Failure> {
 }
 
 /// The problems of the data directory of a stopped member, a sentence each.
-pub fn problems(data: &Path) -> Result<Vec<String>, Failure> {
+pub fn problems(data: &Path) -> Result<Vec<String>, CommandError> {
     Ok(DataDirectory::read(data)?.problems())
 }
 
@@ -75,10 +75,10 @@ struct File {
 }
 
 impl DataDirectory {
-    fn read(path: &Path) -> Result<Self, Failure> {
+    fn read(path: &Path) -> Result<Self, CommandError> {
         let mut opened =
-            Directory::open_to_read(path).map_err(|error| Failure::server(ServerError::Directory(error)))?;
-        let damaged = |error: JournalError| Failure::new(Exit::Disk, format!("{}: {error}", path.display()));
+            Directory::open_to_read(path).map_err(|error| CommandError::server(ServerError::Directory(error)))?;
+        let damaged = |error: JournalError| CommandError::new(Exit::Disk, format!("{}: {error}", path.display()));
         let mut directory = Unsealed::new(&mut opened);
         let listed = directory.files().map_err(|error| damaged(JournalError::Listing(error)))?;
         let mut files = Vec::new();
@@ -113,7 +113,7 @@ impl DataDirectory {
         if self.has_damaged_genesis {
             problems.push(
                 "genesis: damaged; copy this file from another member, or start the member once with the [cluster] and \
-                 [[member]] settings that founded the cluster"
+                 [[member]] settings that bootstrapped the cluster"
                     .to_owned(),
             );
         }
@@ -146,7 +146,8 @@ impl DataDirectory {
 
     fn to_text(&self) -> String {
         let Self { identity, recovered, .. } = self;
-        let cluster = identity.founded.as_ref().map_or("(none yet)".to_owned(), |(cluster, _)| cluster.to_string());
+        let cluster =
+            identity.bootstrapped.as_ref().map_or("(none yet)".to_owned(), |(cluster, _)| cluster.to_string());
         let log = match (recovered.entries.first(), recovered.entries.last()) {
             (Some(first), Some(last)) => format!("indexes {} to {}", first.index, last.index),
             _ => "empty".to_owned(),
@@ -174,7 +175,7 @@ impl DataDirectory {
         let Self { identity, recovered, files, .. } = self;
         json!({
             "member": identity.node.0,
-            "cluster": identity.founded.as_ref().map(|(cluster, _)| cluster.to_string()),
+            "cluster": identity.bootstrapped.as_ref().map(|(cluster, _)| cluster.to_string()),
             "disk": identity.nonce.to_string(),
             "incarnation": identity.incarnation.0,
             "sealed": self.is_sealed,

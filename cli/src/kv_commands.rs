@@ -13,7 +13,7 @@ mod tests;
 
 use crate::{
     connection::{Answer, Connection},
-    exit::{Exit, Failure},
+    exit::{CommandError, Exit},
     options::{Format, Global},
     output::{columns, data, field, notice},
 };
@@ -38,7 +38,7 @@ use std::{
     path::Path,
 };
 
-pub fn run(global: &Global, command: &KvCommand) -> Result<Exit, Failure> {
+pub fn run(global: &Global, command: &KvCommand) -> Result<Exit, CommandError> {
     // First, because the file may be missing, and then the cluster need not be asked.
     let value = value(command)?;
     let mut connection = Connection::open(global)?;
@@ -71,7 +71,7 @@ pub fn run(global: &Global, command: &KvCommand) -> Result<Exit, Failure> {
             // A script whose variable is not set must not empty the store.
             Some(b"") => {
                 let why = "an empty prefix matches every key; to delete all keys: ios delete --all";
-                Err(Failure::new(Exit::Usage, why))
+                Err(CommandError::new(Exit::Usage, why))
             }
             Some(prefix) => lists::delete(&mut connection, global, prefix),
             None => one(&mut connection, global, command, &value),
@@ -84,11 +84,11 @@ pub fn run(global: &Global, command: &KvCommand) -> Result<Exit, Failure> {
 }
 
 /// Runs `ios get`, which reads one key or a range.
-fn get(connection: &mut Connection, global: &Global, command: &KvCommand) -> Result<Exit, Failure> {
+fn get(connection: &mut Connection, global: &Global, command: &KvCommand) -> Result<Exit, CommandError> {
     let KvCommand::Get { key, end, prefix, from_key, count_only, selection, .. } = command else {
         unreachable!("the caller has matched it")
     };
-    let usage = |why| Err(Failure::new(Exit::Usage, why));
+    let usage = |why| Err(CommandError::new(Exit::Usage, why));
     let (first, mut after_prefix) = (key.as_ref().map_or(&b""[..], |key| key.as_bytes()), Vec::new());
     let keys = match (prefix.of(key.as_ref())?, end) {
         (Some(prefix), _) if *count_only => return lists::count(connection, global, prefix, selection.at),
@@ -105,8 +105,8 @@ fn get(connection: &mut Connection, global: &Global, command: &KvCommand) -> Res
 }
 
 /// Runs a command that is a single operation.
-fn one(connection: &mut Connection, global: &Global, command: &KvCommand, value: &[u8]) -> Result<Exit, Failure> {
-    let request = request(command, value).map_err(|error| Failure::new(Exit::Usage, error.to_string()))?;
+fn one(connection: &mut Connection, global: &Global, command: &KvCommand, value: &[u8]) -> Result<Exit, CommandError> {
+    let request = request(command, value).map_err(|error| CommandError::new(Exit::Usage, error.to_string()))?;
     let access = check(&request).expect("it was encoded here");
     let answer = connection.ask(access, request)?;
     let form = match command {
@@ -128,13 +128,13 @@ fn put_with_ttl(
     put: &KvCommand,
     value: &[u8],
     ttl: Span,
-) -> Result<Exit, Failure> {
+) -> Result<Exit, CommandError> {
     let (mut put, granted) = (put.clone(), leases::grant(connection, ttl)?);
     if let KvCommand::Put { lease, .. } = &mut put {
         *lease = Some(Attach::To(granted));
     }
     let result = one(connection, global, &put, value);
-    if matches!(result, Err(Failure { exit: Exit::NotDone, .. })) {
+    if matches!(result, Err(CommandError { exit: Exit::NotDone, .. })) {
         // The lease has no key, and ends by itself if this fails.
         let _ = leases::ask(connection, Operation::Revoke { lease: granted });
     }
@@ -142,14 +142,14 @@ fn put_with_ttl(
 }
 
 /// The value that `ios put` writes; empty for other commands.
-fn value(command: &KvCommand) -> Result<Vec<u8>, Failure> {
+fn value(command: &KvCommand) -> Result<Vec<u8>, CommandError> {
     match command {
         KvCommand::Put { file: Some(file), .. } => read(file),
         KvCommand::Put { value: Some(value), .. } => {
             // After `--`, a hyphen is an ordinary value.
             if value == "-" && !std::env::args_os().any(|word| word == "--") {
                 let why = "`-` is ambiguous: write `--file -` for standard input, or `-- -` for a hyphen";
-                return Err(Failure::new(Exit::Usage, why));
+                return Err(CommandError::new(Exit::Usage, why));
             }
             Ok(value.as_bytes().to_vec())
         }
@@ -158,7 +158,7 @@ fn value(command: &KvCommand) -> Result<Vec<u8>, Failure> {
 }
 
 /// Reads a file, or standard input for `-`. Fails if it is larger than a value may be.
-fn read(file: &Path) -> Result<Vec<u8>, Failure> {
+fn read(file: &Path) -> Result<Vec<u8>, CommandError> {
     let limit = Limits::default().value;
     let mut value = Vec::new();
     let input: io::Result<Box<dyn Read>> = match file.to_str() {
@@ -166,10 +166,10 @@ fn read(file: &Path) -> Result<Vec<u8>, Failure> {
         _ => File::open(file).map(|file| Box::new(file) as Box<dyn Read>),
     };
     let read = input.and_then(|input| input.take(limit as u64 + 1).read_to_end(&mut value));
-    read.map_err(|error| Failure::system(&format!("read {}", file.display()), error))?;
+    read.map_err(|error| CommandError::system(&format!("read {}", file.display()), error))?;
     if value.len() > limit {
         let why = format!("not done: {} is larger than {limit} bytes, the limit of a value", file.display());
-        return Err(Failure::new(Exit::NotDone, why));
+        return Err(CommandError::new(Exit::NotDone, why));
     }
     Ok(value)
 }
@@ -238,10 +238,10 @@ enum Found<'a> {
     NotSwapped(Option<Metadata>),
 }
 
-fn print(command: &KvCommand, answer: &Answer, form: Form) -> Result<Printed, Failure> {
+fn print(command: &KvCommand, answer: &Answer, form: Form) -> Result<Printed, CommandError> {
     let outcome = outcome_of(&answer.reply)?;
     let found = found(command, &outcome)
-        .ok_or_else(|| Failure::new(Exit::Error, "invalid answer: it does not belong to the command"))?;
+        .ok_or_else(|| CommandError::new(Exit::Error, "invalid answer: it does not belong to the command"))?;
     let (exit, notice) = verdict(command, &found);
     let text = match (form, &found) {
         (Form::Raw, Found::Value(Some(pair))) => pair.value.to_vec(),
@@ -278,20 +278,20 @@ fn found<'a>(command: &KvCommand, outcome: &OperationReply<'a>) -> Option<Found<
 }
 
 /// Decodes the reply to a single operation.
-pub fn outcome_of(reply: &[u8]) -> Result<OperationReply<'_>, Failure> {
+pub fn outcome_of(reply: &[u8]) -> Result<OperationReply<'_>, CommandError> {
     let mut outcomes = outcomes_of(reply)?;
     if outcomes.len() != 1 {
         let why = format!("invalid answer: {} outcomes for one operation", outcomes.len());
-        return Err(Failure::new(Exit::Error, why));
+        return Err(CommandError::new(Exit::Error, why));
     }
     Ok(outcomes.remove(0))
 }
 
 /// Decodes a reply: one outcome for each operation.
-fn outcomes_of(reply: &[u8]) -> Result<Vec<OperationReply<'_>>, Failure> {
+fn outcomes_of(reply: &[u8]) -> Result<Vec<OperationReply<'_>>, CommandError> {
     match Reply::decode(reply) {
         Ok(Reply::Outcomes(outcomes)) => Ok(outcomes),
-        Ok(Reply::Refused(problem)) => Err(Failure::new(Exit::NotDone, format!("not done: {problem}"))),
+        Ok(Reply::Refused(problem)) => Err(CommandError::new(Exit::NotDone, format!("not done: {problem}"))),
         // Nothing can be printed but this notice. The exit code tells the rest.
         Ok(Reply::Brief(brief)) => {
             let exit = match brief {
@@ -299,9 +299,9 @@ fn outcomes_of(reply: &[u8]) -> Result<Vec<OperationReply<'_>>, Failure> {
                 Brief::Done { held: false } => Exit::False,
                 Brief::Refused => Exit::NotDone,
             };
-            Err(Failure::new(exit, brief.to_string()))
+            Err(CommandError::new(exit, brief.to_string()))
         }
-        Err(error) => Err(Failure::new(Exit::Error, format!("invalid answer: {error}"))),
+        Err(error) => Err(CommandError::new(Exit::Error, format!("invalid answer: {error}"))),
     }
 }
 
@@ -311,7 +311,7 @@ fn has_lost_results(reply: &[u8]) -> bool {
 }
 
 /// Repeats an idempotent request until its results arrive. Also returns whether any were lost.
-fn ask_again(connection: &mut Connection, access: Access, request: &Bytes) -> Result<(Answer, bool), Failure> {
+fn ask_again(connection: &mut Connection, access: Access, request: &Bytes) -> Result<(Answer, bool), CommandError> {
     let mut has_lost = false;
     loop {
         let answer = connection.ask(access, request.clone())?;

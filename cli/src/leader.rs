@@ -4,7 +4,7 @@
 
 use crate::{
     connection::endpoints,
-    exit::{Exit, Failure},
+    exit::{CommandError, Exit},
     options::Global,
 };
 use iosdb_client::driver::{AskError, ask, ask_member, find_cluster};
@@ -15,10 +15,10 @@ use iosdb_core::{
 use std::collections::VecDeque;
 
 /// Sends `request` to the leader. Returns the leader's endpoint and its answer.
-pub fn command(global: &Global, request: &ClientRequest) -> Result<(String, ClientResponse), Failure> {
+pub fn command(global: &Global, request: &ClientRequest) -> Result<(String, ClientResponse), CommandError> {
     let mut left: VecDeque<String> = endpoints(global)?.into();
     let cluster = find_cluster(left.make_contiguous(), global.timeout);
-    let cluster = cluster.map_err(|why| Failure::new(Exit::Unreachable, format!("no leader was found; {why}")))?;
+    let cluster = cluster.map_err(|why| CommandError::new(Exit::Unreachable, format!("no leader was found; {why}")))?;
     let (mut tried, mut troubles) = (Vec::new(), Vec::new());
     while let Some(endpoint) = left.pop_front() {
         if tried.contains(&endpoint) {
@@ -38,12 +38,12 @@ pub fn command(global: &Global, request: &ClientRequest) -> Result<(String, Clie
             // The command may have taken effect. Another member could carry it out a second time.
             Err(AskError::NoAnswer(error)) => {
                 let why = format!("outcome unknown: {endpoint} does not answer: {error}; see `ios status`");
-                return Err(Failure::new(Exit::Unknown, why));
+                return Err(CommandError::new(Exit::Unknown, why));
             }
         }
         tried.push(endpoint);
     }
-    Err(Failure::new(Exit::Unreachable, format!("no leader was found; {}", troubles.join("; "))))
+    Err(CommandError::new(Exit::Unreachable, format!("no leader was found; {}", troubles.join("; "))))
 }
 
 /// The client address of `node`, as the member at `endpoint` knows it.

@@ -47,7 +47,7 @@ pub use inspect::problems;
 use arguments::{Arguments, Command};
 use bench::arguments::Bench;
 use clap::CommandFactory;
-use exit::{Exit, Failure};
+use exit::{CommandError, Exit};
 use options::Format;
 use std::process::ExitCode;
 
@@ -66,15 +66,15 @@ pub fn main() -> ExitCode {
     exit.into()
 }
 
-fn run(Arguments { global, command, .. }: Arguments) -> Result<Exit, Failure> {
+fn run(Arguments { global, command, .. }: Arguments) -> Result<Exit, CommandError> {
     let serves = matches!(command, Some(Command::Serve(_)));
     if serves || matches!(command, Some(Command::Dev(_))) {
-        nonblocking_output::start().map_err(|error| Failure::system("start a thread", error))?;
+        nonblocking_output::start().map_err(|error| CommandError::system("start a thread", error))?;
     }
     logging::start(global.log.as_deref().unwrap_or(if serves { "info" } else { "error" }))?;
     let Some(command) = command else { return repl::run(&global) };
     if global.read.is_some() && !command.reads() {
-        return Err(Failure::new(
+        return Err(CommandError::new(
             Exit::Usage,
             "--read applies only to commands that read, such as: ios get KEY --read stale",
         ));

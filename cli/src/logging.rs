@@ -1,7 +1,7 @@
 //! Logging to stderr: text on a terminal, JSON otherwise.
 
 use crate::{
-    exit::{Exit, Failure},
+    exit::{CommandError, Exit},
     nonblocking_output,
 };
 use std::io::{self, IsTerminal, Write};
@@ -9,10 +9,10 @@ use tracing::level_filters::LevelFilter;
 use tracing_subscriber::{Layer, Registry, filter::Targets, layer::SubscriberExt, util::SubscriberInitExt};
 
 /// Starts logging. `filter` is the value of `--log`: a level, or a filter such as `iosdb_server=debug`.
-pub fn start(filter: &str) -> Result<(), Failure> {
-    let targets = filter
-        .parse::<Targets>()
-        .map_err(|error| Failure::new(Exit::Usage, format!("--log {filter}: {error}; use a level such as debug")))?;
+pub fn start(filter: &str) -> Result<(), CommandError> {
+    let targets = filter.parse::<Targets>().map_err(|error| {
+        CommandError::new(Exit::Usage, format!("--log {filter}: {error}; use a level such as debug"))
+    })?;
     let most = Layer::<Registry>::max_level_hint(&targets).unwrap_or(LevelFilter::TRACE);
     // The process must go on even if its log cannot be written.
     let log = tracing_subscriber::fmt().with_max_level(most).with_writer(|| Log).log_internal_errors(false);

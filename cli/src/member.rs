@@ -3,7 +3,7 @@
 use crate::{
     address_checks::check_change,
     cluster::{operator, print_epoch},
-    exit::{Exit, Failure},
+    exit::{CommandError, Exit},
     members::ask_all,
     options::{Format, Global, address, node},
     output::{columns, data, line, notice},
@@ -85,7 +85,7 @@ pub struct Move {
     force: bool,
 }
 
-pub fn run(global: &Global, command: &MemberCommand) -> Result<Exit, Failure> {
+pub fn run(global: &Global, command: &MemberCommand) -> Result<Exit, CommandError> {
     let (wanted, force) = match command.clone() {
         MemberCommand::Ls => return list(global),
         MemberCommand::Add { members, force } => (Edit { add: members.ids(), ..members.edit() }, force),
@@ -166,7 +166,7 @@ struct Row<'a> {
     lag: Option<u64>,
 }
 
-fn list(global: &Global) -> Result<Exit, Failure> {
+fn list(global: &Global) -> Result<Exit, CommandError> {
     let roster = operator(global)?.roster()?;
     let members = ask_all(global)?;
     let voting = members.iter().filter_map(|member| member.status()).filter(|status| status.role != Role::Learner);
@@ -222,12 +222,12 @@ impl Row<'_> {
 
 // ---- Joining.
 
-fn cannot_join(endpoint: &str, why: impl Display) -> Failure {
-    Failure::new(Exit::Unreachable, format!("cannot join at {endpoint}: {why}"))
+fn cannot_join(endpoint: &str, why: impl Display) -> CommandError {
+    CommandError::new(Exit::Unreachable, format!("cannot join at {endpoint}: {why}"))
 }
 
 /// The roster of the cluster at the endpoint of `--join`.
-pub fn roster_at(endpoint: &str, timeout: Span) -> Result<Roster, Failure> {
+pub fn roster_at(endpoint: &str, timeout: Span) -> Result<Roster, CommandError> {
     let roster = Operator::connect([endpoint], timeout.into()).and_then(|mut operator| operator.roster());
     roster.map_err(|error| match error {
         ChangeError::Unreachable(why) => cannot_join(endpoint, why),
@@ -236,12 +236,12 @@ pub fn roster_at(endpoint: &str, timeout: Span) -> Result<Roster, Failure> {
 }
 
 /// Like [`roster_at`], but fails if a process with this id runs already.
-pub fn roster_to_join(endpoint: &str, id: NodeId, timeout: Span) -> Result<Roster, Failure> {
+pub fn roster_to_join(endpoint: &str, id: NodeId, timeout: Span) -> Result<Roster, CommandError> {
     let roster = roster_at(endpoint, timeout)?;
     let status = ask_status(endpoint, timeout).map_err(|error| cannot_join(endpoint, error))?;
     if status.reachable.contains(&id) || roster.learners.contains_key(&id) {
         let why = format!("{id} still runs, with another data directory; stop it first");
-        return Err(Failure::new(Exit::NotDone, why));
+        return Err(CommandError::new(Exit::NotDone, why));
     }
     Ok(roster)
 }

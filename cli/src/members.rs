@@ -3,7 +3,7 @@
 use crate::{
     config::ClusterFile,
     connection::endpoints,
-    exit::Failure,
+    exit::CommandError,
     options::Global,
     shell_commands::{as_user, is_service, machine},
 };
@@ -70,7 +70,7 @@ impl StartInfo {
 
 /// Asks all members for their reports: first at the endpoints of the command line, then at further addresses that the
 /// reports name.
-pub fn ask_all(global: &Global) -> Result<Vec<Member>, Failure> {
+pub fn ask_all(global: &Global) -> Result<Vec<Member>, CommandError> {
     let endpoints = endpoints(global)?;
     let timeout = global.timeout.min(REPORT_TIMEOUT);
     let mut members = ask_each(endpoints, timeout);

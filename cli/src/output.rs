@@ -7,7 +7,7 @@
 //! whichever command prints it. Pipes and files get the exact bytes.
 
 use crate::{
-    exit::{Exit, Failure},
+    exit::{CommandError, Exit},
     nonblocking_output,
 };
 use iosdb_core::time::Span;
@@ -59,7 +59,7 @@ pub fn field(bytes: &[u8]) -> Cow<'_, [u8]> {
 }
 
 /// Prints bytes on stdout. If the reader of a pipe has gone, the error has no message, so the command ends silently.
-pub fn data(bytes: &[u8]) -> Result<(), Failure> {
+pub fn data(bytes: &[u8]) -> Result<(), CommandError> {
     let bytes = &*escaped_if(&STDOUT_IS_TERMINAL, bytes, &['\n', '\t']);
     if let Some(stdout) = nonblocking_output::stdout() {
         stdout.push(bytes);
@@ -67,12 +67,12 @@ pub fn data(bytes: &[u8]) -> Result<(), Failure> {
     }
     let mut stdout = io::stdout().lock();
     stdout.write_all(bytes).and_then(|()| stdout.flush()).map_err(|error| match error.kind() {
-        ErrorKind::BrokenPipe => Failure::new(Exit::Error, ""),
-        _ => Failure::system("write to standard output", error),
+        ErrorKind::BrokenPipe => CommandError::new(Exit::Error, ""),
+        _ => CommandError::system("write to standard output", error),
     })
 }
 
-pub fn line(text: impl Display) -> Result<(), Failure> {
+pub fn line(text: impl Display) -> Result<(), CommandError> {
     data(format!("{text}\n").as_bytes())
 }
 

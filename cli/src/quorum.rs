@@ -1,7 +1,7 @@
 //! `ios quorum`: the properties of a quorum system for a number of members, or why it is unsafe.
 
 use crate::{
-    exit::{Exit, Failure},
+    exit::{CommandError, Exit},
     options::{Format, Global},
     output::{columns, data, line},
 };
@@ -23,8 +23,8 @@ pub struct Quorum {
     pub nodes: u8,
 }
 
-pub fn run(global: &Global, asked: &Quorum) -> Result<Exit, Failure> {
-    let wrong = |error| Failure::new(Exit::Usage, format!("{error}"));
+pub fn run(global: &Global, asked: &Quorum) -> Result<Exit, CommandError> {
+    let wrong = |error| CommandError::new(Exit::Usage, format!("{error}"));
     let spec: QuorumSpec = asked.spec.parse().map_err(wrong)?;
     let members = (0..asked.nodes).map(NodeId).collect();
     let system = QuorumSystem::new(&spec, members).map_err(wrong)?;

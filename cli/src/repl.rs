@@ -9,7 +9,7 @@ mod programs;
 use crate::{
     arguments::Arguments,
     connection::Connection,
-    exit::{Exit, Failure},
+    exit::{CommandError, Exit},
     options::Global,
     output::{self, data, line},
 };
@@ -37,7 +37,7 @@ const COMPLETION_TIMEOUT: Span = Span::secs(2);
 
 /// Runs until the input ends. In a pipe the exit code is that of the worst line; on a terminal it does not depend on
 /// the answers.
-pub fn run(global: &Global) -> Result<Exit, Failure> {
+pub fn run(global: &Global) -> Result<Exit, CommandError> {
     let (connection, interrupts) = (Connection::open(global)?, Interrupts::handle()?);
     let mut interpreter = Interpreter { global, connection, interrupts };
     let ended = if io::stdin().is_terminal() { on_terminal(&mut interpreter) } else { piped(&mut interpreter) };
@@ -62,7 +62,7 @@ enum LineOutcome {
 
 impl Interpreter<'_> {
     /// Runs the commands of a line and prints their answers.
-    fn answer(&mut self, typed: &str) -> Result<LineOutcome, Failure> {
+    fn answer(&mut self, typed: &str) -> Result<LineOutcome, CommandError> {
         // Ios prints its advice with the name of the program, and people paste it.
         let typed = typed.strip_prefix("ios ").unwrap_or(typed);
         let (first, rest) = typed.trim().split_once(' ').unwrap_or((typed.trim(), ""));
@@ -103,7 +103,7 @@ impl Interpreter<'_> {
     }
 
     /// Executes one request and appends its answer to `text`. Prints long answers page by page.
-    fn execute(&mut self, access: Access, mut request: Bytes, text: &mut Vec<u8>) -> Result<LineOutcome, Failure> {
+    fn execute(&mut self, access: Access, mut request: Bytes, text: &mut Vec<u8>) -> Result<LineOutcome, CommandError> {
         let mut revision = None;
         loop {
             let answer = match self.connection.ask(access, request.clone()) {
@@ -157,15 +157,15 @@ fn describe(verb: &Verb) -> String {
 }
 
 /// Runs all lines of a pipe, including those after one that failed.
-fn piped(interpreter: &mut Interpreter<'_>) -> Result<Exit, Failure> {
+fn piped(interpreter: &mut Interpreter<'_>) -> Result<Exit, CommandError> {
     let mut input = io::stdin().lock();
     let (mut worst, mut failed, mut first) = (Exit::Ok, 0, 0);
     for number in 1.. {
         let mut typed = Vec::new();
         let read = input.by_ref().take(LINE_MAX).read_until(b'\n', &mut typed);
-        let length = read.map_err(|error| Failure::system("read standard input", error))?;
+        let length = read.map_err(|error| CommandError::system("read standard input", error))?;
         if length as u64 == LINE_MAX {
-            return Err(Failure::new(Exit::Usage, format!("line {number} is longer than {LINE_MAX} bytes")));
+            return Err(CommandError::new(Exit::Usage, format!("line {number} is longer than {LINE_MAX} bytes")));
         }
         let outcome = match String::from_utf8(typed) {
             _ if length == 0 => LineOutcome::End,
@@ -193,8 +193,8 @@ fn piped(interpreter: &mut Interpreter<'_>) -> Result<Exit, Failure> {
     Ok(worst)
 }
 
-fn on_terminal(interpreter: &mut Interpreter<'_>) -> Result<Exit, Failure> {
-    let failed = |error: ReadlineError| Failure::system("use the terminal", error);
+fn on_terminal(interpreter: &mut Interpreter<'_>) -> Result<Exit, CommandError> {
+    let failed = |error: ReadlineError| CommandError::system("use the terminal", error);
     let config = Config::builder().completion_type(CompletionType::List).auto_add_history(true).build();
     let mut editor: Editor<LineHelper, FileHistory> = Editor::with_config(config).map_err(failed)?;
     let for_keys = Global { timeout: COMPLETION_TIMEOUT, ..interpreter.global.clone() };

@@ -4,7 +4,7 @@ use crate::{
     address_checks, allocator,
     config::{ClusterFile, Listen, Replace},
     connection::file,
-    exit::{Exit, Failure},
+    exit::{CommandError, Exit},
     member,
     new_disk::{self, NewDisk},
     nonblocking_output,
@@ -32,7 +32,7 @@ use std::{
 /// longer only if the disk hangs. Many service managers kill a process after 30 s.
 const STOP_WITHIN: Duration = Duration::from_secs(20);
 
-pub fn init(global: &Global, arguments: &MemberArguments) -> Result<Exit, Failure> {
+pub fn init(global: &Global, arguments: &MemberArguments) -> Result<Exit, CommandError> {
     let file = file(global)?;
     let id = member_id(&file, arguments, global)?;
     let data = data(arguments, id);
@@ -54,12 +54,12 @@ pub fn write_for_owner(data: &Path, write: impl FnOnce() -> Result<(), ServerErr
 }
 
 /// Runs a member until it is told to stop, or until a fault ends it.
-pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, Failure> {
+pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
     let mut file = file(global)?;
     let id = member_id(&file, &serve.member, global)?;
     let Serve { listen_peer: peer, listen_client: client, http, etcd, metrics, .. } = serve.clone();
     let listen = Listen { peer, client, http, etcd, metrics };
-    file.listen(id, listen.clone()).map_err(|why| Failure::new(Exit::Usage, why))?;
+    file.listen(id, listen.clone()).map_err(|why| CommandError::new(Exit::Usage, why))?;
     exit_on_panic();
     // Before the start, which may take long: process 1 of a container ignores signals without a handler.
     let stopper = Arc::new(OnceLock::new());
@@ -107,12 +107,12 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, Failure> {
     if let Some(disk) = NewDisk::of(global, serve, &file, id, &data) {
         thread("new disk", move || disk.get_vote())?;
     }
-    let end = server.join().map_err(|_| Failure::new(Exit::Invariant, "the member panicked"))?;
+    let end = server.join().map_err(|_| CommandError::new(Exit::Invariant, "the member panicked"))?;
     exit_of(end, &file, &command)
 }
 
 /// The exit code of a member that has ended, or its error with the command that helps.
-fn exit_of(end: End, file: &ClusterFile, command: &ServeCommand<'_>) -> Result<Exit, Failure> {
+fn exit_of(end: End, file: &ClusterFile, command: &ServeCommand<'_>) -> Result<Exit, CommandError> {
     match end {
         End::Stopped => Ok(Exit::Ok),
         End::Fenced(fault @ Fault::Removed { .. }) => {
@@ -120,14 +120,14 @@ fn exit_of(end: End, file: &ClusterFile, command: &ServeCommand<'_>) -> Result<E
             Ok(Exit::Ok)
         }
         End::Fenced(fault) => {
-            let mut failure = Failure::fence(&fault);
+            let mut failure = CommandError::fence(&fault);
             if matches!(fault, Fault::Disk { .. }) {
                 failure.message.extend(command.text().map(|text| format!(": {text}")));
             }
             failure.message.extend(new_disk::advice::after_fence(&fault, file, command));
             Err(failure)
         }
-        End::Poll(error) => Err(Failure::system("wait for events", error)),
+        End::Poll(error) => Err(CommandError::system("wait for events", error)),
     }
 }
 
@@ -140,19 +140,19 @@ fn warn_if_readable(data: &Path) {
     }
 }
 
-/// Warns that a member without a configuration founds a cluster of its own. A user who wanted to restart a member may
+/// Warns that a member without a configuration bootstraps a cluster of its own. A user who wanted to restart a member may
 /// have forgotten `--config`.
 fn warn_of_new_cluster(file: &ClusterFile, id: NodeId, data: &Path) {
     let client = file.member(id).expect("checked by the caller").listens_for_clients();
     tracing::warn!(
         data = %data.display(), client,
-        "there is no --config, so this member founds a new cluster of one. To run a member of an existing cluster: \
+        "there is no --config, so this member bootstraps a new cluster of one. To run a member of an existing cluster: \
          ios serve --id N --config FILE --data DIR"
     );
 }
 
 /// Adds the complete command that helps to the error of a member that does not start.
-fn start_error(error: ServerError, file: &ClusterFile, command: &ServeCommand<'_>) -> Failure {
+fn start_error(error: ServerError, file: &ClusterFile, command: &ServeCommand<'_>) -> CommandError {
     use DirectoryError::{Blank, Formatted, Missing};
     // Only an unfinished restore leaves a snapshot in a directory that counts as blank.
     if let ServerError::Directory(Blank(path)) = &error
@@ -161,7 +161,7 @@ fn start_error(error: ServerError, file: &ClusterFile, command: &ServeCommand<'_
         let path = path.display();
         let message =
             format!("the restore into data directory {path} has not finished. Run the same `ios restore` again");
-        return Failure::new(Exit::Usage, message);
+        return CommandError::new(Exit::Usage, message);
     }
     let next = match &error {
         ServerError::Directory(Missing(_) | Blank(_)) => command.text().map(|text| format!("{text} --init")),
@@ -174,7 +174,7 @@ fn start_error(error: ServerError, file: &ClusterFile, command: &ServeCommand<'_
     let is_new = matches!(&error, ServerError::Directory(Missing(_) | Blank(_)));
     let replacement =
         new_disk::advice::after_start(&error, file, command).or_else(|| ownership_advice(&error, command));
-    let mut failure = Failure::server(error);
+    let mut failure = CommandError::server(error);
     if is_new && command.config.is_none() {
         failure.message += ", and without --config its cluster has one member";
     }
@@ -238,7 +238,7 @@ fn config_of(file: &ClusterFile, id: NodeId, data: PathBuf) -> ServerConfig {
 }
 
 /// The member that `--id` names. It has no default among several: each machine would become the same member.
-pub fn member_id(file: &ClusterFile, arguments: &MemberArguments, global: &Global) -> Result<NodeId, Failure> {
+pub fn member_id(file: &ClusterFile, arguments: &MemberArguments, global: &Global) -> Result<NodeId, CommandError> {
     let known: Vec<String> = file.members.iter().map(|member| member.id.0.to_string()).collect();
     let id = match (arguments.id, &file.members[..]) {
         (Some(id), _) => id,
@@ -248,7 +248,7 @@ pub fn member_id(file: &ClusterFile, arguments: &MemberArguments, global: &Globa
             if let [here] = address_checks::members_here(file)[..] {
                 message += &format!(". This machine has the address of {here}: {} --id {}", own_command(), here.0);
             }
-            return Err(Failure::new(Exit::Usage, message));
+            return Err(CommandError::new(Exit::Usage, message));
         }
     };
     if file.member(id).is_some() {
@@ -262,7 +262,7 @@ pub fn member_id(file: &ClusterFile, arguments: &MemberArguments, global: &Globa
     if global.config.is_some() {
         message += ". A new member needs a [[member]] of its own there";
     }
-    Err(Failure::new(Exit::Usage, message))
+    Err(CommandError::new(Exit::Usage, message))
 }
 
 /// The data directory that the options name.
@@ -305,7 +305,7 @@ fn stop(server: &OnceLock<Stopper>) {
 
 /// The first signal to stop ends the member cleanly, the second one at once. A signal to reload, which tools such as
 /// logrotate send to all members at the same time, must not end it.
-fn stop_on_signals(server: Arc<OnceLock<Stopper>>) -> Result<(), Failure> {
+fn stop_on_signals(server: Arc<OnceLock<Stopper>>) -> Result<(), CommandError> {
     let mut is_stopping = false;
     signals::handle(&[signals::STOP, signals::RELOAD].concat(), move |signal| {
         if signals::RELOAD.contains(&signal) {
@@ -319,7 +319,7 @@ fn stop_on_signals(server: Arc<OnceLock<Stopper>>) -> Result<(), Failure> {
     })
 }
 
-fn stop_at_end_of_input(server: Arc<OnceLock<Stopper>>) -> Result<(), Failure> {
+fn stop_at_end_of_input(server: Arc<OnceLock<Stopper>>) -> Result<(), CommandError> {
     thread("input", move || {
         let mut ignored = [0; 256];
         while !matches!(io::stdin().read(&mut ignored), Ok(0) | Err(_)) {}
@@ -327,7 +327,7 @@ fn stop_at_end_of_input(server: Arc<OnceLock<Stopper>>) -> Result<(), Failure> {
     })
 }
 
-fn thread(name: &str, body: impl FnOnce() + Send + 'static) -> Result<(), Failure> {
+fn thread(name: &str, body: impl FnOnce() + Send + 'static) -> Result<(), CommandError> {
     let started = std::thread::Builder::new().name(name.to_owned()).spawn(body);
-    started.map(drop).map_err(|error| Failure::system("start a thread", error))
+    started.map(drop).map_err(|error| CommandError::system("start a thread", error))
 }

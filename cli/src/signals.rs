@@ -3,7 +3,7 @@
 //! A signal that was ignored when the program started stays ignored, here and in its children: `nohup` and the `&` of a
 //! script rely on that. So every handler is installed through this module.
 
-use crate::{exit::Failure, output::notice};
+use crate::{exit::CommandError, output::notice};
 use signal_hook::{
     consts::{SIGABRT, SIGALRM, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGWINCH, SIGXFSZ},
     iterator::Signals,
@@ -37,9 +37,9 @@ pub fn is_ignored(signal: i32) -> bool {
 }
 
 /// Calls `handler` on a thread of its own for each of these signals, except for those that are ignored.
-pub fn handle(signals: &[i32], handler: impl FnMut(i32) + Send + 'static) -> Result<(), Failure> {
+pub fn handle(signals: &[i32], handler: impl FnMut(i32) + Send + 'static) -> Result<(), CommandError> {
     LazyLock::force(&HAS_TERMINAL);
-    let failure = |error| Failure::system("handle signals", error);
+    let failure = |error| CommandError::system("handle signals", error);
     let mut signals = Signals::new(signals.iter().filter(|signal| !is_ignored(**signal))).map_err(failure)?;
     let run = move || signals.forever().for_each(handler);
     thread::Builder::new().name("signals".to_owned()).spawn(run).map(drop).map_err(failure)
@@ -65,12 +65,12 @@ pub fn exit_by(signal: i32) -> ! {
 }
 
 /// For commands that have nothing to clean up. As process 1 of a container, they would never get an unhandled signal.
-pub fn exit_on_stop() -> Result<(), Failure> {
+pub fn exit_on_stop() -> Result<(), CommandError> {
     if process::id() == 1 { handle(&STOP, |signal| exit_by(signal)) } else { Ok(()) }
 }
 
 /// For commands that run as a service: a signal to stop calls `stop`, and a signal to reload has no effect.
-pub fn stop_service_with(stop: fn(i32)) -> Result<(), Failure> {
+pub fn stop_service_with(stop: fn(i32)) -> Result<(), CommandError> {
     handle(&[STOP, RELOAD].concat(), move |signal| match is_stop(signal) {
         true => stop(signal),
         false => notice(format_args!("{} ignored: there is nothing to reload", name(signal))),
@@ -78,12 +78,12 @@ pub fn stop_service_with(stop: fn(i32)) -> Result<(), Failure> {
 }
 
 /// Lets a write beyond `ulimit -f` fail with an error. Unhandled, SIGXFSZ kills the process before it can clean up.
-pub fn survive_file_size_limit() -> Result<(), Failure> {
+pub fn survive_file_size_limit() -> Result<(), CommandError> {
     handle(&[SIGXFSZ], drop)
 }
 
 /// A flag that becomes true at the first signal to stop, or at SIGHUP. SIGUSR1 and SIGUSR2 have no effect.
-pub fn stop_flag() -> Result<Arc<AtomicBool>, Failure> {
+pub fn stop_flag() -> Result<Arc<AtomicBool>, CommandError> {
     let stop = Arc::new(AtomicBool::new(false));
     let stopped = stop.clone();
     handle(&[STOP, RELOAD].concat(), move |signal| {

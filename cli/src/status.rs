@@ -2,7 +2,7 @@
 
 use crate::{
     diagnosis::{Finding, diagnose},
-    exit::{Exit, Failure},
+    exit::{CommandError, Exit},
     members::{Member, ask_all, statuses},
     options::{Format, Global},
     output::{columns, data, format_span, line},
@@ -10,7 +10,7 @@ use crate::{
 use iosdb_core::{ids::Index, message::Report};
 use serde_json::{Value, json};
 
-pub fn run(global: &Global) -> Result<Exit, Failure> {
+pub fn run(global: &Global) -> Result<Exit, CommandError> {
     let members = ask_all(global)?;
     let findings = diagnose(&members);
     let report = StatusReport { members: &members, findings: &findings };

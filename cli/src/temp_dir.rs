@@ -1,6 +1,6 @@
 //! Temporary directories that did not exist before, so that removing one at the end deletes no other data.
 
-use crate::exit::Failure;
+use crate::exit::CommandError;
 use std::{
     fs::DirBuilder,
     io::ErrorKind,
@@ -9,8 +9,8 @@ use std::{
 };
 
 /// Creates a new directory in `parent`, named after this process and accessible to this user only.
-pub fn create(parent: &Path, name: &str) -> Result<PathBuf, Failure> {
-    let failed = |path: &Path, error| Failure::system(&format!("make {}", path.display()), error);
+pub fn create(parent: &Path, name: &str) -> Result<PathBuf, CommandError> {
+    let failed = |path: &Path, error| CommandError::system(&format!("make {}", path.display()), error);
     let parent = parent.canonicalize().map_err(|error| failed(parent, error))?;
     let pid = std::process::id();
     let mut path = parent.join(format!("{name}-{pid}"));

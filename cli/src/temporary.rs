@@ -1,6 +1,6 @@
 //! Temporary files and directories that are removed when they are dropped, and when a signal ends the process.
 
-use crate::{exit::Failure, output::notice, signals};
+use crate::{exit::CommandError, output::notice, signals};
 use std::{
     fs,
     io::{self, ErrorKind},
@@ -56,7 +56,7 @@ fn remove(path: &Path) {
 }
 
 /// For a command that runs as a service: a signal to reload does not end it. Call it before the first [`Temporary`].
-pub fn survive_reloads() -> Result<(), Failure> {
+pub fn survive_reloads() -> Result<(), CommandError> {
     paths().get_or_insert_default();
     signals::survive_file_size_limit()?;
     signals::stop_service_with(|signal| remove_and_exit(signal))

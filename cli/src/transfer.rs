@@ -1,7 +1,7 @@
 //! `ios transfer`: transfers leadership to another member.
 
 use crate::{
-    exit::{Exit, Failure},
+    exit::{CommandError, Exit},
     leader,
     options::{Format, Global},
     output::line,
@@ -12,23 +12,23 @@ use iosdb_core::{
     message::{Admin, Body, ClientRequest, ClientResponse, Refusal},
 };
 
-pub fn run(global: &Global, to: Option<NodeId>) -> Result<Exit, Failure> {
+pub fn run(global: &Global, to: Option<NodeId>) -> Result<Exit, CommandError> {
     match leader::command(global, &ClientRequest::new(0, Admin::Transfer { to }))? {
         (endpoint, ClientResponse::Done { .. }) => print(new_leader(&endpoint, global), global),
         (_, ClientResponse::Refused { refusal: Refusal::Deposed { .. }, .. }) => {
             let why = "outcome unknown: the leader stepped down, but no new leader appeared in time; see `ios status`";
-            Err(Failure::new(Exit::Unknown, why))
+            Err(CommandError::new(Exit::Unknown, why))
         }
         (_, ClientResponse::Refused { refusal, .. }) => {
-            Err(Failure::new(Exit::NotDone, format!("not done: {refusal}")))
+            Err(CommandError::new(Exit::NotDone, format!("not done: {refusal}")))
         }
         (endpoint, _) => {
-            Err(Failure::new(Exit::Unknown, format!("outcome unknown: {endpoint} gave an unexpected answer")))
+            Err(CommandError::new(Exit::Unknown, format!("outcome unknown: {endpoint} gave an unexpected answer")))
         }
     }
 }
 
-fn print(leader: Option<NodeId>, global: &Global) -> Result<Exit, Failure> {
+fn print(leader: Option<NodeId>, global: &Global) -> Result<Exit, CommandError> {
     match global.output.unwrap_or(Format::Simple) {
         Format::Json => line(serde_json::json!({ "leader": leader.map(|leader| leader.0) }))?,
         Format::Simple | Format::Table | Format::Wide => {

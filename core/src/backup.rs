@@ -6,7 +6,7 @@
 //!
 //! # Why it is safe
 //! - *No mixture.* Members that were restored from different backups, or some of them from none, refuse each other: see
-//!   [`crate::journal::Founding`]. A cluster exists only when all of its first members have met, so either all of them
+//!   [`crate::journal::Bootstrapping`]. A cluster exists only when all of its first members have met, so either all of them
 //!   have the same state, or there is no cluster.
 //! - *One start.* The formatted state depends on no clock. The time of day enters only through the log, so all members
 //!   execute the same one, also after a crash. Several leaders may each propose a start. The first in the log counts,
@@ -24,7 +24,7 @@ use crate::{
     history::ConfigurationHistory,
     ids::NodeId,
     interface::DiskAction,
-    journal::{Founding, Identity},
+    journal::{Bootstrapping, Identity},
     options::SNAPSHOT_BLOCK_MAX,
     service::{
         Machine, Service, hash_words,
@@ -42,7 +42,7 @@ pub struct Restoration<S> {
     snapshotter: Snapshotter,
     create: Option<DiskAction>,
     /// `None` at the end.
-    founding: Option<Founding>,
+    bootstrap: Option<Bootstrapping>,
 }
 
 impl<S: Service> Restoration<S> {
@@ -64,8 +64,9 @@ impl<S: Service> Restoration<S> {
         let history = ConfigurationHistory::new(configuration.clone());
         let snapshotter = Snapshotter::begin(&mut machine, &history);
         let position = (snapshotter.index(), snapshotter.state_hash());
-        let (founding, create) = Founding::begin(node, (origin, random), configuration, position, SNAPSHOT_BLOCK_MAX);
-        Some(Self { machine, snapshotter, create: Some(create), founding: Some(founding) })
+        let (bootstrap, create) =
+            Bootstrapping::begin(node, (origin, random), configuration, position, SNAPSHOT_BLOCK_MAX);
+        Some(Self { machine, snapshotter, create: Some(create), bootstrap: Some(bootstrap) })
     }
 
     /// The state that the disk will have.
@@ -75,7 +76,7 @@ impl<S: Service> Restoration<S> {
 
     /// The identity that the disk will have. `None` after the last operation.
     pub fn identity(&self) -> Option<&Identity> {
-        self.founding.as_ref().map(Founding::identity)
+        self.bootstrap.as_ref().map(Bootstrapping::identity)
     }
 }
 
@@ -87,11 +88,11 @@ impl<S: Service> Iterator for Restoration<S> {
             return Some(create);
         }
         while !self.snapshotter.is_over() {
-            let write = |block: &[u8]| self.founding.as_mut().map(|founding| founding.block(block));
+            let write = |block: &[u8]| self.bootstrap.as_mut().map(|bootstrap| bootstrap.block(block));
             if let Some(written) = self.snapshotter.block(&mut self.machine, SNAPSHOT_BLOCK_MAX as usize, write) {
                 return written;
             }
         }
-        self.founding.take().map(Founding::finish)
+        self.bootstrap.take().map(Bootstrapping::finish)
     }
 }

@@ -185,7 +185,7 @@ impl Batch {
     /// The lowest [level] of a cluster whose log may hold it.
     #[inline]
     pub fn level(&self) -> u32 {
-        if self.is_change() { u32::from(self.bytes()[1]) } else { level::FIRST }
+        if self.is_change() { u32::from(self.bytes()[1]) } else { level::FIRST_LEVEL }
     }
 
     /// The epoch and the configuration that a change names; `None` for other batches.
@@ -446,7 +446,8 @@ fn is_batch(bytes: &[u8]) -> bool {
 fn read_change(bytes: &[u8]) -> Option<Change> {
     let [CHANGE, level, rest @ ..] = bytes else { return None };
     let (change, rest): (Change, _) = postcard::take_from_bytes(rest).ok()?;
-    let is_known = change.level == u32::from(*level) && (level::FIRST..=level::NEWEST).contains(&change.level);
+    let is_known =
+        change.level == u32::from(*level) && (level::FIRST_LEVEL..=level::NEWEST_LEVEL).contains(&change.level);
     (is_known && rest.is_empty()).then_some(change)
 }
 
@@ -562,7 +563,7 @@ mod tests {
         let draft = ConfigurationDraft { window: 7, ..Default::default() };
         let (disks, addresses) = (vec![DiskNonce(9)], vec![Default::default()]);
         let first = Change::of_settings(Epoch(3), draft);
-        [first.clone(), Change { level: level::NEWEST, disks, addresses, ..first }]
+        [first.clone(), Change { level: level::NEWEST_LEVEL, disks, addresses, ..first }]
     }
 
     #[test]

@@ -171,7 +171,7 @@ impl fmt::Display for ConfigurationError {
                 write!(f, "an application's name has 1 to {APPLICATION_NAME_MAX} bytes, not {length}")
             }
             ConfigurationError::Level(level) => {
-                write!(f, "level {level} is not within {} to {}", level::FIRST, level::NEWEST)
+                write!(f, "level {level} is not within {} to {}", level::FIRST_LEVEL, level::NEWEST_LEVEL)
             }
             ConfigurationError::OtherApplication => f.write_str("the application of a cluster never changes"),
             ConfigurationError::ShorterTtl(ttl) => {
@@ -234,7 +234,7 @@ impl Configuration {
     /// The configuration that a running cluster with this one gets by `change`.
     pub fn changed_by(&self, change: &Change) -> Result<Self, ConfigurationError> {
         let Change { level, draft, disks, addresses, .. } = change;
-        if !(level::FIRST..=level::NEWEST).contains(level) {
+        if !(level::FIRST_LEVEL..=level::NEWEST_LEVEL).contains(level) {
             return Err(ConfigurationError::Level(*level));
         }
         let changed = self.changed_to(draft.clone(), disks)?;
@@ -352,7 +352,7 @@ pub struct Change {
 impl Change {
     /// A change that leaves the members with their disks and addresses as they are.
     pub fn of_settings(epoch: Epoch, draft: ConfigurationDraft) -> Self {
-        Self { epoch, level: level::FIRST, draft, disks: Vec::new(), addresses: Vec::new() }
+        Self { epoch, level: level::FIRST_LEVEL, draft, disks: Vec::new(), addresses: Vec::new() }
     }
 }
 

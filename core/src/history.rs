@@ -29,7 +29,7 @@ pub struct Stretch {
     /// The [level] of the cluster.
     pub level: u32,
     pub configuration: Configuration,
-    /// The disk that votes for each member, in their order. Empty while these are the disks that founded the cluster.
+    /// The disk that votes for each member, in their order. Empty while these are the disks that bootstrapped the cluster.
     pub disks: Vec<DiskNonce>,
     /// The addresses of each member, in their order. Empty until a change names them.
     pub addresses: Vec<Addresses>,
@@ -38,7 +38,7 @@ pub struct Stretch {
 impl Stretch {
     /// The stretch with which every log begins.
     pub fn genesis(configuration: Configuration) -> Self {
-        let (epoch, first, level) = (Epoch::ZERO, Index::ZERO.next(), level::FIRST);
+        let (epoch, first, level) = (Epoch::ZERO, Index::ZERO.next(), level::FIRST_LEVEL);
         Self { epoch, first, level, configuration, disks: Vec::new(), addresses: Vec::new() }
     }
 
@@ -127,7 +127,7 @@ impl ConfigurationHistory {
         self.next.as_ref().unwrap_or(&self.current).level
     }
 
-    /// The history of another cluster that was founded with the latest configuration in these parts.
+    /// The history of another cluster that was bootstrapped with the latest configuration in these parts.
     pub fn of_latest(parts: Vec<(Index, Change)>) -> Option<ConfigurationHistory> {
         let (_, Change { draft, .. }) = parts.into_iter().last()?;
         Configuration::new(draft).ok().map(Self::new)
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_keeps_what_the_cluster_was_founded_with() {
+    fn a_change_keeps_what_the_cluster_was_bootstrapped_with() {
         let genesis = Configuration::new(ConfigurationDraft::default()).unwrap();
         let error = |draft, disks: &[u128]| {
             let disks: Vec<DiskNonce> = disks.iter().copied().map(DiskNonce).collect();

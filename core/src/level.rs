@@ -19,6 +19,6 @@
 //! Formats are promised. `core/tests/levels/` has a data directory of each level, which every later program must open.
 
 /// The level of a new cluster.
-pub const FIRST: u32 = 1;
+pub const FIRST_LEVEL: u32 = 1;
 /// The highest level that this program supports.
-pub const NEWEST: u32 = 2;
+pub const NEWEST_LEVEL: u32 = 2;

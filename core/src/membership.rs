@@ -26,9 +26,9 @@ pub struct InForce {
     pub draft: ConfigurationDraft,
 }
 
-/// The founding of a cluster. A new disk needs to know it to join.
+/// The bootstrap of a cluster. A new disk needs to know it to join.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Founded {
+pub struct Bootstrapped {
     pub cluster: ClusterId,
     /// The disks of its first members, in their order.
     pub disks: Vec<DiskNonce>,
@@ -46,12 +46,12 @@ pub struct Roster {
     pub in_force: InForce,
     /// The [level](crate::level) of the cluster.
     pub level: u32,
-    /// The disk that votes for each member. Empty until the cluster is founded.
+    /// The disk that votes for each member. Empty until the cluster is bootstrapped.
     pub voters: BTreeMap<NodeId, Disk>,
     /// The disks that are connected to the node and wait for a vote, by the id that they have joined with.
     pub learners: BTreeMap<NodeId, Disk>,
-    /// The founding of the cluster, and its first configuration. A new disk needs both to join.
-    pub founded: Option<Founded>,
+    /// The bootstrap of the cluster, and its first configuration. A new disk needs both to join.
+    pub bootstrapped: Option<Bootstrapped>,
     pub genesis: ConfigurationDraft,
 }
 
@@ -113,7 +113,7 @@ pub struct Edit {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum EditError {
     /// The cluster waits for its first members.
-    Unfounded,
+    NotBootstrapped,
     /// A member to move or to replace does not exist.
     NoMember(NodeId),
     /// No learner with this id is connected.
@@ -128,7 +128,9 @@ pub enum EditError {
 impl fmt::Display for EditError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            EditError::Unfounded => f.write_str("the cluster is not founded yet, which takes all of its members"),
+            EditError::NotBootstrapped => {
+                f.write_str("the cluster is not bootstrapped yet, which takes all of its members")
+            }
             EditError::NoMember(id) => write!(f, "{id} is not a member"),
             EditError::NotJoined(id) => write!(
                 f,
@@ -223,7 +225,7 @@ impl Roster {
 
     fn edited_voters(&self, edit: &Edit) -> Result<BTreeMap<NodeId, Disk>, EditError> {
         if self.voters.is_empty() {
-            return Err(EditError::Unfounded);
+            return Err(EditError::NotBootstrapped);
         }
         let mut voters = self.voters.clone();
         let learner = |id| self.learners.get(&id).ok_or(EditError::NotJoined(id));
@@ -279,7 +281,7 @@ mod tests {
             level: 1,
             voters: (0..3).map(|id| (NodeId(id), disk(id, id))).collect(),
             learners: [(NodeId(1), disk(11, 1)), (NodeId(2), disk(12, 7)), (NodeId(4), disk(14, 4))].into(),
-            founded: None,
+            bootstrapped: None,
             genesis: draft,
         }
     }

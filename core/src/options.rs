@@ -214,7 +214,7 @@ impl Default for Options {
             length: 1_000_000,
             length_bytes: 1 << 30,
             snapshot_block: 256 << 10,
-            level: level::NEWEST,
+            level: level::NEWEST_LEVEL,
             journal: JournalOptions::default(),
             addresses: BTreeMap::new(),
             launch: None,
@@ -274,7 +274,7 @@ impl Options {
                 (64..=SNAPSHOT_BLOCK_MAX).contains(&self.snapshot_block),
                 "must be from 64 bytes to 512 KiB",
             ),
-            ("level", (level::FIRST..=level::NEWEST).contains(&self.level), "must be 1 or 2"),
+            ("level", (level::FIRST_LEVEL..=level::NEWEST_LEVEL).contains(&self.level), "must be 1 or 2"),
             ("journal.segment_records", self.journal.segment_records >= 4, "must be at least 4"),
             ("journal.segment_records", self.journal.segment_records <= 1 << 24, "must be at most 16777216"),
             (

@@ -2,7 +2,7 @@
 //!
 //! The members of these disks are stopped, and the disks are sealed ([`journal::seal`](crate::journal::seal)). Then
 //! they are read like the disk of a member that starts, and each index is decided as a candidate decides it in phase 1
-//! ([`choice`](crate::replica::choice)). The result is a state like that of a backup. It founds a new cluster
+//! ([`choice`](crate::replica::choice)). The result is a state like that of a backup. It bootstraps a new cluster
 //! ([`backup`](crate::backup)).
 //!
 //! # Why nothing acknowledged is lost
@@ -57,7 +57,7 @@ pub struct Remains<S> {
 }
 
 impl<S: Service> Remains<S> {
-    /// Reads a disk, sealed or not. `genesis` is the configuration with which the cluster was founded.
+    /// Reads a disk, sealed or not. `genesis` is the configuration with which the cluster was bootstrapped.
     pub fn read(
         genesis: &Configuration,
         options: &Options,
@@ -95,7 +95,7 @@ pub fn identity_in(disk: &mut dyn ReadDisk) -> Result<Identity, JournalError> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Unusable {
     /// This disk has never been part of a running cluster.
-    Unfounded(NodeId),
+    NotBootstrapped(NodeId),
     /// This disk belongs to another cluster than the first one.
     OtherCluster(NodeId),
     /// Two of the disks are one disk of this member, or copies of it.
@@ -109,7 +109,7 @@ pub enum Unusable {
 impl fmt::Display for Unusable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Unusable::Unfounded(node) => {
+            Unusable::NotBootstrapped(node) => {
                 write!(f, "the disk of {node} has never been part of a running cluster, so it holds nothing")
             }
             Unusable::OtherCluster(node) => write!(f, "the disk of {node} belongs to another cluster than the first"),
@@ -133,7 +133,7 @@ impl core::error::Error for Unusable {}
 #[derive(Clone, Debug)]
 pub struct Recovery<S> {
     /// The cluster, and the disks that voted in its first epoch, in the order of their members.
-    founded: Option<(ClusterId, Vec<DiskNonce>)>,
+    bootstrapped: Option<(ClusterId, Vec<DiskNonce>)>,
     disks: BTreeMap<DiskNonce, Answer>,
     /// The answers of the disks that vote in `epoch`, and an empty one for each that is given up.
     voters: BTreeMap<NodeId, Answer>,
@@ -151,7 +151,7 @@ pub struct Recovery<S> {
 impl<S: Service> Default for Recovery<S> {
     fn default() -> Self {
         Self {
-            founded: None,
+            bootstrapped: None,
             disks: BTreeMap::new(),
             voters: BTreeMap::new(),
             epoch: None,
@@ -168,8 +168,8 @@ impl<S: Service> Recovery<S> {
     /// Adds a disk. All of them must be added before anything is executed.
     pub fn add(&mut self, disk: Remains<S>) -> Result<(), Unusable> {
         let (node, nonce) = (disk.identity.node, disk.identity.nonce);
-        let founded = disk.identity.founded.ok_or(Unusable::Unfounded(node))?;
-        if self.founded.get_or_insert_with(|| founded.clone()).0 != founded.0 {
+        let bootstrapped = disk.identity.bootstrapped.ok_or(Unusable::NotBootstrapped(node))?;
+        if self.bootstrapped.get_or_insert_with(|| bootstrapped.clone()).0 != bootstrapped.0 {
             return Err(Unusable::OtherCluster(node));
         }
         if self.disks.contains_key(&nonce) {
@@ -219,12 +219,12 @@ impl<S: Service> Recovery<S> {
 
     /// Selects the answers that count in the epoch of the next index.
     fn select_voters(&mut self) {
-        let (Some((machine, history)), Some((_, founders))) = (&self.state, &self.founded) else { return };
+        let (Some((machine, history)), Some((_, initial_disks))) = (&self.state, &self.bootstrapped) else { return };
         let Stretch { epoch, configuration, disks, .. } = history.ahead(machine.applied());
         if self.epoch.replace(*epoch) == Some(*epoch) {
             return;
         }
-        let disks = if disks.is_empty() { founders } else { disks };
+        let disks = if disks.is_empty() { initial_disks } else { disks };
         let answer = |(node, disk): (&NodeId, &DiskNonce)| match self.disks.get(disk) {
             Some(answer) => Some((*node, answer.clone())),
             None if self.given_up.contains(*node) => Some((*node, Answer { complete: true, ..Answer::default() })),
@@ -260,7 +260,7 @@ impl<S: Service> Recovery<S> {
 
     /// The cluster that the disks belong to. `None` before the first disk is added.
     pub fn cluster(&self) -> Option<ClusterId> {
-        self.founded.as_ref().map(|(cluster, _)| *cluster)
+        self.bootstrapped.as_ref().map(|(cluster, _)| *cluster)
     }
 
     /// Returns the state, to be the beginning of a new cluster.

@@ -44,7 +44,7 @@ impl Display for Note {
                 flag(f, "loss", *loss)
             }
             Note::Entered { epoch, first } => write!(f, "Entered {epoch} first={first}"),
-            Note::Founded { cluster } => write!(f, "Founded {cluster}"),
+            Note::Bootstrapped { cluster } => write!(f, "Bootstrapped {cluster}"),
             Note::Verified { peer, incarnation } => write!(f, "Verified {peer} incarnation={incarnation}"),
             Note::RefusedLink { peer, why } => write!(f, "RefusedLink {peer} {why:?}"),
             Note::Ignored(why) => write!(f, "Ignored {why}"),
@@ -254,7 +254,7 @@ fn list(f: &mut Formatter<'_>, items: impl Iterator<Item = impl Display>) -> Res
 impl Display for Hello {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         write!(f, "Hello {} nonce={} incarnation={}", self.node, self.nonce, self.incarnation)?;
-        option(f, "founded", self.founded.as_ref().map(|(cluster, _)| cluster))?;
+        option(f, "bootstrapped", self.bootstrapped.as_ref().map(|(cluster, _)| cluster))?;
         flag(f, "complete", self.complete)?;
         flag(f, "answer", self.answer)
     }
@@ -415,7 +415,7 @@ impl Display for Fact {
             Fact::Slot { ordinal, .. } => write!(f, "slot {ordinal}"),
             Fact::Identity(identity) => {
                 write!(f, "incarnation={} promised={}", identity.incarnation, identity.promised)?;
-                flag(f, "founded", identity.founded.is_some())
+                flag(f, "bootstrapped", identity.bootstrapped.is_some())
             }
             Fact::Newest { segment } => write!(f, "newest={segment}"),
             Fact::Snapshot(seal) => write!(f, "snapshot={}", seal.index),

@@ -154,9 +154,9 @@ fn asking() -> Vec<u8> {
     let session = scene().session;
     let payload = iosdb_store::encode(&[Operation::get(b"A")]).expect("a small request");
     let (sequence, acked) = (Sequence(3), Sequence(2));
-    let founded = config(0, MEMBERS, Seal::Lazy).configuration;
-    let draft = ConfigurationDraft { window: 2, ..founded.draft().clone() };
-    let disks: Vec<DiskNonce> = (1..=founded.members().len() as u128).map(DiskNonce).collect();
+    let bootstrapped = config(0, MEMBERS, Seal::Lazy).configuration;
+    let draft = ConfigurationDraft { window: 2, ..bootstrapped.draft().clone() };
+    let disks: Vec<DiskNonce> = (1..=bootstrapped.members().len() as u128).map(DiskNonce).collect();
     let addresses = vec![Default::default(); disks.len()];
     let change = Change { disks, addresses, ..Change::of_settings(Epoch(1), draft) };
     let requests = [

@@ -123,7 +123,7 @@ pub fn peer_samples() -> Vec<(&'static str, Vec<u8>)> {
         node: NodeId(1),
         nonce: DiskNonce(1),
         incarnation: Incarnation(3),
-        founded: Some((ClusterId(9), nonces)),
+        bootstrapped: Some((ClusterId(9), nonces)),
         complete: true,
         genesis: 77,
         answer: false,

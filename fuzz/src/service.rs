@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use iosdb_core::{
     ids::{Index, Revision},
-    service::{Access, Applied, Objection, Service},
+    service::{Access, Applied, RequestError, Service},
     time::Time,
 };
 use iosdb_store::{Keys, Operation, Range, Reply, Store, Transaction, text};
@@ -46,8 +46,8 @@ fn check_line(line: &str) {
     let parts = iosdb_store::split_rewrites(&request);
     assert_eq!(parts.concat(), request, "a split request lost something");
     match store().check(access, &request) {
-        Ok(()) | Err(Objection::TooLarge { .. }) => check_request(&request),
-        Err(objection) => panic!("{line:?} became a request that is refused: {objection:?}"),
+        Ok(()) | Err(RequestError::TooLarge { .. }) => check_request(&request),
+        Err(error) => panic!("{line:?} became a request that is refused: {error:?}"),
     }
 }
 

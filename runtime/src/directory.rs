@@ -241,7 +241,7 @@ impl Directory {
     /// The first configuration of this directory's cluster. After the bootstrap the directory decides, so that
     /// `configured` may list the present members and settings. Only the application must be the same.
     pub fn genesis(&mut self, configured: &Configuration) -> Configuration {
-        let identity = identity_in(self).ok().filter(|identity| identity.founded.is_some());
+        let identity = identity_in(self).ok().filter(|identity| identity.bootstrapped.is_some());
         let is_own = |recorded: &Configuration| {
             let has_hash = identity.is_some_and(|identity| identity.has_genesis(recorded.genesis_hash()));
             has_hash && recorded.draft().application == configured.draft().application

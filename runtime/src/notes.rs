@@ -32,7 +32,7 @@ macro_rules! kinds {
 
 kinds! {
     Opened "opened",
-    Founded "bootstrapped",
+    Bootstrapped "bootstrapped",
     Verified "verified",
     RefusedLink "refused_link",
     Ignored "ignored",
@@ -190,8 +190,10 @@ fn log(note: &Note, votes: bool) {
                 tracing::warn!(unknown, loss, "the disk lost records; they are being repaired from the other members");
             }
         }
-        Note::Founded { cluster } if !votes => tracing::info!(%cluster, "joined the cluster, without a vote so far"),
-        Note::Founded { cluster } => tracing::info!(%cluster, "the cluster is bootstrapped"),
+        Note::Bootstrapped { cluster } if !votes => {
+            tracing::info!(%cluster, "joined the cluster, without a vote so far")
+        }
+        Note::Bootstrapped { cluster } => tracing::info!(%cluster, "the cluster is bootstrapped"),
         Note::Verified { peer, incarnation } => tracing::info!(%peer, %incarnation, "connected to peer"),
         Note::RefusedLink { peer, why } => {
             tracing::warn!(%peer, %why, "a link between this member and a peer is refused")

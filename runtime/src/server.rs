@@ -54,7 +54,7 @@ const UNENCRYPTED: Option<&str> = Some("unencrypted: anyone who reaches it may u
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ServerConfig {
     pub node: NodeId,
-    /// The configuration with which to found the cluster. Afterwards the data directory decides.
+    /// The configuration with which to bootstrap the cluster. Afterwards the data directory decides.
     pub configuration: Configuration,
     /// The options of the node.
     pub options: Options,
@@ -351,7 +351,7 @@ fn open_node<S: Service>(
     };
     if !has_settings(&genesis) && !has_settings(node.configuration()) {
         tracing::warn!(
-            "the settings in [cluster] are not in force: they only found a cluster. See `ios cluster show`, and change \
+            "the settings in [cluster] are not in force: they only bootstrap a cluster. See `ios cluster show`, and change \
              them with `ios cluster set`"
         );
     }
@@ -382,9 +382,9 @@ pub fn format_to_join(
             "it runs the application {theirs}, and not {ours}; use the ios.toml of its members"
         )));
     }
-    let founded = roster.founded.clone().ok_or_else(|| refused("it has never been complete".to_owned()))?;
-    let (hash, random) = (founded.genesis, random().map_err(system("draw a random number"))?);
-    let actions = journal::format_to_join(node, random, &genesis, founded);
+    let bootstrapped = roster.bootstrapped.clone().ok_or_else(|| refused("it has never been complete".to_owned()))?;
+    let (hash, random) = (bootstrapped.genesis, random().map_err(system("draw a random number"))?);
+    let actions = journal::format_to_join(node, random, &genesis, bootstrapped);
     let actions = actions.ok_or_else(|| refused("it reports a first configuration that is not its own".to_owned()))?;
     let directory = Directory::make(data, node, hash).map_err(ServerError::Directory)?;
     directory.record_genesis(&genesis).map_err(ServerError::Directory)?;

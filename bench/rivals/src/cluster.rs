@@ -1,7 +1,7 @@
 //! Starts each system with its default settings, except where a comment says why not, and selects its load generator.
 
 use crate::{
-    Failure, etcd, ios,
+    BoxError, etcd, ios,
     load::{Ask, Figures, Load, Meter, fill, measure, visit},
     servers::{Servers, free_address},
     systems::{System, ZOOKEEPER_JAR},
@@ -55,7 +55,7 @@ enum Door {
 
 impl Cluster {
     /// Starts it with an empty directory and writes all keys.
-    pub async fn start(system: System, setting: &Setting) -> Result<Self, Failure> {
+    pub async fn start(system: System, setting: &Setting) -> Result<Self, BoxError> {
         let mut servers = Servers::new(&setting.data)?;
         let (title, door) = match system {
             System::Ios(preset) => {
@@ -86,7 +86,7 @@ impl Cluster {
     }
 
     /// Runs a load for the given time.
-    pub async fn measure(&self, load: Load, length: Duration) -> Result<Figures, Failure> {
+    pub async fn measure(&self, load: Load, length: Duration) -> Result<Figures, BoxError> {
         match &self.clients {
             Clients::Theirs(bench) => bench.run(load, length).await,
             Clients::Ours(door) => {
@@ -99,7 +99,7 @@ impl Cluster {
 
 impl Door {
     /// Runs all clients of one connection.
-    async fn play(self, ask: Ask, clients: u32, meter: Meter) -> Result<(), Failure> {
+    async fn play(self, ask: Ask, clients: u32, meter: Meter) -> Result<(), BoxError> {
         match self {
             Door::Etcd(at) => etcd::play(at, ask, clients, meter).await,
             Door::ZooKeeper(at) => wire::play(at, ZooKeeper(ask), clients, meter).await,
@@ -109,7 +109,7 @@ impl Door {
     }
 }
 
-async fn start_etcd(servers: &mut Servers) -> Result<(String, Door), Failure> {
+async fn start_etcd(servers: &mut Servers) -> Result<(String, Door), BoxError> {
     let members = [1, 2, 3].map(|number| (format!("n{number}"), free_address(), free_address()));
     let cluster = members.each_ref().map(|(name, _, peers)| format!("{name}=http://{peers}")).join(",");
     for (name, clients, peers) in &members {
@@ -128,7 +128,7 @@ async fn start_etcd(servers: &mut Servers) -> Result<(String, Door), Failure> {
 }
 
 /// Waits until one of these members, which speak the protocol of etcd, leads the others.
-async fn leader(servers: &mut Servers, members: &[SocketAddr]) -> Result<SocketAddr, Failure> {
+async fn leader(servers: &mut Servers, members: &[SocketAddr]) -> Result<SocketAddr, BoxError> {
     let leader = servers.wait_for(async || {
         for member in members {
             if etcd::leads(*member).await.unwrap_or(false) {
@@ -140,7 +140,7 @@ async fn leader(servers: &mut Servers, members: &[SocketAddr]) -> Result<SocketA
     leader.await
 }
 
-async fn start_zookeeper(servers: &mut Servers) -> Result<(String, Door), Failure> {
+async fn start_zookeeper(servers: &mut Servers) -> Result<(String, Door), BoxError> {
     let members = [1, 2, 3].map(|number| (number, free_address(), free_address().port(), free_address().port()));
     let cluster = members.map(|(number, _, peers, votes)| format!("server.{number}=127.0.0.1:{peers}:{votes}\n"));
     let logging = "log4j.rootLogger=WARN, CONSOLE\nlog4j.appender.CONSOLE=org.apache.log4j.ConsoleAppender\n\
@@ -179,7 +179,7 @@ async fn start_zookeeper(servers: &mut Servers) -> Result<(String, Door), Failur
 }
 
 /// The answer to ZooKeeper's `srvr` command.
-async fn zookeeper_status(member: SocketAddr) -> Result<String, Failure> {
+async fn zookeeper_status(member: SocketAddr) -> Result<String, BoxError> {
     let mut stream = TcpStream::connect(member).await?;
     stream.write_all(b"srvr").await?;
     let mut reply = String::new();
@@ -187,7 +187,7 @@ async fn zookeeper_status(member: SocketAddr) -> Result<String, Failure> {
     Ok(reply)
 }
 
-async fn start_redis(servers: &mut Servers) -> Result<(String, Door), Failure> {
+async fn start_redis(servers: &mut Servers) -> Result<(String, Door), BoxError> {
     let at = free_address();
     let port = at.port().to_string();
     let mut command = vec!["redis-server", "--port", &port, "--bind", "127.0.0.1"];
@@ -199,7 +199,7 @@ async fn start_redis(servers: &mut Servers) -> Result<(String, Door), Failure> {
     Ok((format!("Redis {version}, one node"), Door::Redis(at)))
 }
 
-async fn start_floor(servers: &mut Servers) -> Result<(String, Door), Failure> {
+async fn start_floor(servers: &mut Servers) -> Result<(String, Door), BoxError> {
     let program = env::current_exe()?;
     let program = program.to_str().ok_or("the path of this program is not UTF-8")?;
     let [leader, first, second] = [free_address(), free_address(), free_address()];
@@ -216,7 +216,7 @@ async fn start_floor(servers: &mut Servers) -> Result<(String, Door), Failure> {
 }
 
 /// The word after `mark` in the version output of a program.
-async fn version(program: &str, mark: &str) -> Result<String, Failure> {
+async fn version(program: &str, mark: &str) -> Result<String, BoxError> {
     let output = Command::new(program).arg("--version").output().await?;
     let text = String::from_utf8_lossy(&output.stdout);
     let version = text.split_once(mark).and_then(|(_, rest)| rest.split_whitespace().next());

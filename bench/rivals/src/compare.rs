@@ -2,7 +2,7 @@
 //! machine affects all alike. Only one of them is under load at a time.
 
 use crate::{
-    Failure,
+    BoxError,
     cluster::{Cluster, Setting},
     disk::Disk,
     load::{Ask, Load},
@@ -48,7 +48,7 @@ pub struct Options {
 }
 
 /// Runs the comparison.
-pub async fn run(options: Options) -> Result<(), Failure> {
+pub async fn run(options: Options) -> Result<(), BoxError> {
     let chosen = |name: &str| options.only.is_empty() || options.only.iter().any(|only| name.starts_with(only));
     let systems: Vec<(&str, System)> = systems::ALL.into_iter().filter(|(name, _)| chosen(name)).collect();
     if options.missing {
@@ -81,7 +81,7 @@ pub async fn run(options: Options) -> Result<(), Failure> {
 }
 
 /// All successful runs, and the number of failed ones.
-async fn measure(options: &Options, clusters: &[(System, Cluster)]) -> Result<(Vec<Run>, u32), Failure> {
+async fn measure(options: &Options, clusters: &[(System, Cluster)]) -> Result<(Vec<Run>, u32), BoxError> {
     let disk = Disk::under(&options.data)?;
     let (mut runs, mut failed) = (Vec::new(), 0);
     for load in &options.clients {

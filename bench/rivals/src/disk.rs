@@ -3,7 +3,7 @@
 //! These are the counters of the disk, not those that the kernel keeps for each process. For a file once written in
 //! large pieces, the latter count a whole piece for every few bytes changed and synced.
 
-use crate::{Failure, load::WARM_UP};
+use crate::{BoxError, load::WARM_UP};
 use rustix::fs::{major, minor};
 use std::{fs, os::unix::fs::MetadataExt, path::Path, time::Duration};
 use tokio::time::sleep;
@@ -18,7 +18,7 @@ pub struct Disk {
 
 impl Disk {
     /// Finds the disk of this directory.
-    pub fn under(folder: &Path) -> Result<Self, Failure> {
+    pub fn under(folder: &Path) -> Result<Self, BoxError> {
         let device = fs::metadata(folder)?.dev();
         Ok(Self { counters: format!("/sys/dev/block/{}:{}/stat", major(device), minor(device)) })
     }

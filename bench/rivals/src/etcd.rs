@@ -1,7 +1,7 @@
 //! The part of etcd's gRPC interface that is needed here, and clients that share connections.
 
 use crate::{
-    Failure,
+    BoxError,
     load::{Ask, Meter, VALUE},
 };
 use prost::Message;
@@ -56,14 +56,14 @@ struct ResponseHeader {
 }
 
 /// Whether the member at this address is the leader.
-pub async fn leads(member: SocketAddr) -> Result<bool, Failure> {
+pub async fn leads(member: SocketAddr) -> Result<bool, BoxError> {
     let mut member = Grpc::new(connect(member).await?);
     let status: StatusResponse = call(&mut member, "/etcdserverpb.Maintenance/Status", StatusRequest {}).await?;
     Ok(status.header.is_some_and(|header| header.member == status.leader))
 }
 
 /// Runs all clients of one connection. Answers come in any order, so each client is a task.
-pub async fn play(member: SocketAddr, ask: Ask, clients: u32, meter: Meter) -> Result<(), Failure> {
+pub async fn play(member: SocketAddr, ask: Ask, clients: u32, meter: Meter) -> Result<(), BoxError> {
     let channel = connect(member).await?;
     let mut all = JoinSet::new();
     for _ in 0..clients {
@@ -75,11 +75,11 @@ pub async fn play(member: SocketAddr, ask: Ask, clients: u32, meter: Meter) -> R
     Ok(())
 }
 
-async fn connect(member: SocketAddr) -> Result<Channel, Failure> {
+async fn connect(member: SocketAddr) -> Result<Channel, BoxError> {
     Ok(Endpoint::from_shared(format!("http://{member}"))?.tcp_nodelay(true).connect().await?)
 }
 
-async fn client(mut member: Grpc<Channel>, ask: Ask, meter: Meter) -> Result<(), Failure> {
+async fn client(mut member: Grpc<Channel>, ask: Ask, meter: Meter) -> Result<(), BoxError> {
     loop {
         let begun = Instant::now();
         let Some(key) = meter.next_key(begun) else { return Ok(()) };
@@ -97,7 +97,7 @@ async fn client(mut member: Grpc<Channel>, ask: Ask, meter: Meter) -> Result<(),
     }
 }
 
-async fn call<Q, A>(member: &mut Grpc<Channel>, method: &'static str, request: Q) -> Result<A, Failure>
+async fn call<Q, A>(member: &mut Grpc<Channel>, method: &'static str, request: Q) -> Result<A, BoxError>
 where
     Q: Message + 'static,
     A: Message + Default + 'static,

@@ -6,7 +6,7 @@
 //! Each process has one thread. The leader takes all waiting requests as a batch, sends it to both followers, writes
 //! and syncs its own log, waits until one follower has done the same, and answers.
 
-use crate::Failure;
+use crate::BoxError;
 use rustix::{
     buffer::spare_capacity,
     event::{PollFd, PollFlags, epoll, poll},
@@ -32,7 +32,7 @@ const GULP: usize = 64;
 const NEWCOMER: u64 = u64::MAX;
 
 /// Runs a follower, which copies the data of its leader. After the leader has gone, another may connect.
-pub fn follow(listen: SocketAddr, log: &Path) -> Result<(), Failure> {
+pub fn follow(listen: SocketAddr, log: &Path) -> Result<(), BoxError> {
     let mut log = Log::make(log)?;
     let listener = TcpListener::bind(listen)?;
     let mut batch = Vec::new();
@@ -58,7 +58,7 @@ fn is_complete(read: std::io::Result<()>) -> std::io::Result<bool> {
 }
 
 /// Runs the leader for clients, with the followers at these addresses.
-pub fn lead(listen: SocketAddr, followers: &[SocketAddr], log: &Path) -> Result<(), Failure> {
+pub fn lead(listen: SocketAddr, followers: &[SocketAddr], log: &Path) -> Result<(), BoxError> {
     let mut log = Log::make(log)?;
     let mut followers = followers.iter().map(|at| Follower::connect(*at)).collect::<Result<Vec<_>, _>>()?;
     let mut clients = Clients::listen(listen)?;
@@ -99,7 +99,7 @@ impl Follower {
     }
 }
 
-fn wait_for_any(followers: &mut [Follower]) -> Result<(), Failure> {
+fn wait_for_any(followers: &mut [Follower]) -> Result<(), BoxError> {
     let mut waiting: Vec<PollFd<'_>> =
         followers.iter().map(|follower| PollFd::new(&follower.stream, PollFlags::IN)).collect();
     poll(&mut waiting, None)?;
@@ -127,7 +127,7 @@ struct Clients {
 }
 
 impl Clients {
-    fn listen(at: SocketAddr) -> Result<Self, Failure> {
+    fn listen(at: SocketAddr) -> Result<Self, BoxError> {
         let listener = TcpListener::bind(at)?;
         let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
         epoll::add(&epoll, &listener, epoll::EventData::new_u64(NEWCOMER), epoll::EventFlags::IN)?;
@@ -143,7 +143,7 @@ impl Clients {
     }
 
     /// Waits for requests and appends them to the batch.
-    fn gather(&mut self, batch: &mut Vec<u8>) -> Result<(), Failure> {
+    fn gather(&mut self, batch: &mut Vec<u8>) -> Result<(), BoxError> {
         self.asked.clear();
         epoll::wait(&self.epoll, spare_capacity(&mut self.events), None)?;
         for event in self.events.drain(..) {
@@ -170,7 +170,7 @@ impl Clients {
     }
 
     /// Answers all requests of the batch, with one write for each connection.
-    fn answer(&mut self, mut batch: &[u8]) -> Result<(), Failure> {
+    fn answer(&mut self, mut batch: &[u8]) -> Result<(), BoxError> {
         for (client, length) in &self.asked {
             let (requests, rest) = batch.split_at(*length);
             batch = rest;

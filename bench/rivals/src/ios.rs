@@ -1,7 +1,7 @@
 //! Starts three members with `ios serve`, and measures them with `ios bench run`. Clients of etcd can use them too.
 
 use crate::{
-    Failure,
+    BoxError,
     load::{Ask, Figures, Load, WARM_UP},
     servers::{Servers, free_address},
 };
@@ -18,7 +18,7 @@ pub struct Bench {
 }
 
 /// Starts three members with the output of `ios config example` for a preset, except for the addresses.
-pub async fn start(servers: &mut Servers, program: &Path, preset: &str) -> Result<Bench, Failure> {
+pub async fn start(servers: &mut Servers, program: &Path, preset: &str) -> Result<Bench, BoxError> {
     let program = program.canonicalize().map_err(|error| format!("{}: {error}", program.display()))?;
     let program = program.to_str().ok_or("the path of `ios` is not UTF-8")?.to_owned();
     let example = call(&program, &["config", "example", "--preset", preset]).await?;
@@ -45,7 +45,7 @@ pub async fn start(servers: &mut Servers, program: &Path, preset: &str) -> Resul
 
 impl Bench {
     /// Measures one load.
-    pub async fn run(&self, load: Load, length: Duration) -> Result<Figures, Failure> {
+    pub async fn run(&self, load: Load, length: Duration) -> Result<Figures, BoxError> {
         let reads = if load.ask == Ask::Get { "100" } else { "0" };
         let [clients, connections] = [load.clients, load.connections].map(|number| number.to_string());
         let (seconds, warm_up) = (length.as_secs().to_string(), format!("{}s", WARM_UP.as_secs()));
@@ -70,7 +70,7 @@ impl Bench {
 }
 
 /// Runs `ios` and returns its output.
-async fn call(program: &str, arguments: &[&str]) -> Result<String, Failure> {
+async fn call(program: &str, arguments: &[&str]) -> Result<String, BoxError> {
     let output = Command::new(program).args(arguments).stdin(Stdio::null()).kill_on_drop(true).output().await?;
     if !output.status.success() {
         let why = String::from_utf8_lossy(&output.stderr).into_owned();

@@ -3,7 +3,7 @@
 //! counts the answers received within it.
 
 use crate::{
-    Failure,
+    BoxError,
     servers::{Servers, processor_us},
 };
 use hdrhistogram::Histogram;
@@ -135,14 +135,14 @@ impl Meter {
 }
 
 /// Connects and sends no request, to test whether a server accepts clients.
-pub async fn visit<P: Future<Output = Result<(), Failure>>>(
+pub async fn visit<P: Future<Output = Result<(), BoxError>>>(
     play: impl Fn(Ask, u32, Meter) -> P,
-) -> Result<(), Failure> {
+) -> Result<(), BoxError> {
     play(Ask::Get, 1, Meter::new(0..0, Instant::now(), Duration::ZERO)).await
 }
 
 /// Writes every key once.
-pub async fn fill<P: Future<Output = Result<(), Failure>>>(play: impl Fn(Ask, u32, Meter) -> P) -> Result<(), Failure> {
+pub async fn fill<P: Future<Output = Result<(), BoxError>>>(play: impl Fn(Ask, u32, Meter) -> P) -> Result<(), BoxError> {
     play(Ask::Fill, FILLING, Meter::new(0..KEYS, Instant::now(), Duration::ZERO)).await
 }
 
@@ -152,9 +152,9 @@ pub async fn measure<P>(
     length: Duration,
     servers: &Servers,
     play: impl Fn(Ask, u32, Meter) -> P,
-) -> Result<Figures, Failure>
+) -> Result<Figures, BoxError>
 where
-    P: Future<Output = Result<(), Failure>> + Send + 'static,
+    P: Future<Output = Result<(), BoxError>> + Send + 'static,
 {
     let since = Instant::now() + WARM_UP;
     let meter = Meter::new(0..0, since, length);
@@ -171,7 +171,7 @@ where
         while let Some(ended) = connections.join_next().await {
             ended??;
         }
-        Ok::<(), Failure>(())
+        Ok::<(), BoxError>(())
     };
     timeout(END_WITHIN, all_ended).await.map_err(|_| "requests without an answer")??;
     let state = meter.state();

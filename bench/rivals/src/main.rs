@@ -17,7 +17,7 @@ use std::{error::Error, net::SocketAddr, path::PathBuf, process::ExitCode};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// An error with a message for the user.
-type Failure = Box<dyn Error + Send + Sync>;
+type BoxError = Box<dyn Error + Send + Sync>;
 
 #[derive(Parser)]
 #[command(name = "bench/compare", about = "Measures Ios and its rivals side by side", max_term_width = 120)]
@@ -55,7 +55,7 @@ fn main() -> ExitCode {
 
 /// However this ends, the servers are stopped, because the future that is dropped here owns them.
 #[tokio::main(flavor = "current_thread")]
-async fn compare_until_interrupted(options: compare::Options) -> Result<(), Failure> {
+async fn compare_until_interrupted(options: compare::Options) -> Result<(), BoxError> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut hangup = signal(SignalKind::hangup())?;

@@ -1,6 +1,6 @@
 //! Starts server processes, measures their processor time, and stops them.
 
-use crate::Failure;
+use crate::BoxError;
 use rustix::process::{Pid, Signal, kill_process};
 use std::{
     fs::{self, File},
@@ -31,7 +31,7 @@ pub struct Servers {
 
 impl Servers {
     /// Creates an empty directory in `data`, without any process.
-    pub fn new(data: &Path) -> Result<Self, Failure> {
+    pub fn new(data: &Path) -> Result<Self, BoxError> {
         let folder = tempfile::Builder::new().prefix("compare-").tempdir_in(data.canonicalize()?)?;
         Ok(Self { processes: Vec::new(), folder })
     }
@@ -42,7 +42,7 @@ impl Servers {
     }
 
     /// Starts a process. Its output goes to a file.
-    pub fn start(&mut self, command: &[&str]) -> Result<(), Failure> {
+    pub fn start(&mut self, command: &[&str]) -> Result<(), BoxError> {
         let log = File::create(self.log(self.processes.len()))?;
         // If this process is killed, its children are too.
         let mut parented = Command::new("setpriv");
@@ -57,7 +57,7 @@ impl Servers {
     }
 
     /// Repeats `ask` until it returns an answer.
-    pub async fn wait_for<T>(&mut self, mut ask: impl AsyncFnMut() -> Option<T>) -> Result<T, Failure> {
+    pub async fn wait_for<T>(&mut self, mut ask: impl AsyncFnMut() -> Option<T>) -> Result<T, BoxError> {
         let deadline = Instant::now() + START_WITHIN;
         loop {
             if let Some(answer) = ask().await {
@@ -80,7 +80,7 @@ impl Servers {
     }
 
     /// Processor time of all processes so far, user and system, in microseconds.
-    pub fn processor_us(&self) -> Result<u64, Failure> {
+    pub fn processor_us(&self) -> Result<u64, BoxError> {
         self.processes.iter().map(|process| processor_us(&process.id().to_string())).sum()
     }
 }
@@ -103,7 +103,7 @@ impl Drop for Servers {
 }
 
 /// Processor time of one process in microseconds. `pid` is a number or `self`.
-pub fn processor_us(pid: &str) -> Result<u64, Failure> {
+pub fn processor_us(pid: &str) -> Result<u64, BoxError> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
     Ok(ticks(&stat).ok_or("/proc/PID/stat is not as expected")? * TICK_US)
 }

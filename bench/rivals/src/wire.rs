@@ -4,7 +4,7 @@
 //! read together, and the next requests of those clients are sent together.
 
 use crate::{
-    Failure,
+    BoxError,
     load::{Ask, Meter, VALUE},
 };
 use std::{collections::VecDeque, net::SocketAddr};
@@ -25,7 +25,7 @@ pub trait Dialect: Send + Sync {
     fn ask(&mut self, key: u64, out: &mut Vec<u8>);
 
     /// The length of the first answer in `bytes`, or `None` if it is incomplete.
-    fn answer(&self, bytes: &[u8]) -> Result<Option<usize>, Failure>;
+    fn answer(&self, bytes: &[u8]) -> Result<Option<usize>, BoxError>;
 
     /// Bytes to send at the end, if any. The store then closes the connection.
     fn farewell(&self) -> Vec<u8> {
@@ -34,7 +34,7 @@ pub trait Dialect: Send + Sync {
 }
 
 /// Runs `clients` clients on one connection.
-pub async fn play(at: SocketAddr, mut dialect: impl Dialect, clients: u32, meter: Meter) -> Result<(), Failure> {
+pub async fn play(at: SocketAddr, mut dialect: impl Dialect, clients: u32, meter: Meter) -> Result<(), BoxError> {
     let mut stream = TcpStream::connect(at).await?;
     stream.set_nodelay(true)?;
     greet(&mut stream, &dialect).await?;
@@ -76,7 +76,7 @@ pub async fn play(at: SocketAddr, mut dialect: impl Dialect, clients: u32, meter
     Ok(())
 }
 
-async fn greet(stream: &mut TcpStream, dialect: &impl Dialect) -> Result<(), Failure> {
+async fn greet(stream: &mut TcpStream, dialect: &impl Dialect) -> Result<(), BoxError> {
     let greeting = dialect.greeting();
     if !greeting.is_empty() {
         stream.write_all(&greeting).await?;
@@ -101,7 +101,7 @@ impl Dialect for Redis {
         }
     }
 
-    fn answer(&self, bytes: &[u8]) -> Result<Option<usize>, Failure> {
+    fn answer(&self, bytes: &[u8]) -> Result<Option<usize>, BoxError> {
         let expected: &[u8] = if self.0 == Ask::Get { b"$64\r\n" } else { b"+OK\r\n" };
         let value = if self.0 == Ask::Get { VALUE.len() + 2 } else { 0 };
         if !bytes.starts_with(&expected[..expected.len().min(bytes.len())]) {
@@ -121,7 +121,7 @@ impl Dialect for Floor {
         out.extend(key.to_le_bytes());
     }
 
-    fn answer(&self, bytes: &[u8]) -> Result<Option<usize>, Failure> {
+    fn answer(&self, bytes: &[u8]) -> Result<Option<usize>, BoxError> {
         Ok((bytes.len() >= crate::floor::ANSWER).then_some(crate::floor::ANSWER))
     }
 }
@@ -151,7 +151,7 @@ impl ZooKeeper {
     }
 
     /// The length of a complete frame. An error if the answer reports one.
-    fn frame(bytes: &[u8]) -> Result<Option<usize>, Failure> {
+    fn frame(bytes: &[u8]) -> Result<Option<usize>, BoxError> {
         let number = |at| bytes.get(at..at + 4).map(|four| i32::from_be_bytes(four.try_into().expect("four bytes")));
         let (Some(length), Some(error)) = (number(0), number(16)) else { return Ok(None) };
         if error != 0 {
@@ -192,7 +192,7 @@ impl Dialect for ZooKeeper {
         }
     }
 
-    fn answer(&self, bytes: &[u8]) -> Result<Option<usize>, Failure> {
+    fn answer(&self, bytes: &[u8]) -> Result<Option<usize>, BoxError> {
         match Self::frame(bytes)? {
             Some(first) if self.0 == Ask::Get => Ok(Self::frame(&bytes[first..])?.map(|second| first + second)),
             answer => Ok(answer),

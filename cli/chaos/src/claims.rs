@@ -5,7 +5,7 @@
 //! [`super::claim_rules`] compares that with the changes that the watches have shown.
 
 use crate::claim_rules::{GUARDED, LEASED, LOCK, LeaseUse, Records, Turn};
-use iosdb::exit::Failure;
+use iosdb::exit::CommandError;
 use iosdb_client::{Fence, LockGuard, Operation, Store, StoreError, Transaction, WhyNotDone};
 use iosdb_core::{ids::LeaseId, time::Span};
 use iosdb_net::clock::{Clock, until};
@@ -47,21 +47,21 @@ struct Client {
 }
 
 impl Claims {
-    pub fn start(endpoints: &[String], seed: u64) -> Result<Self, Failure> {
+    pub fn start(endpoints: &[String], seed: u64) -> Result<Self, CommandError> {
         let (mut threads, mut wakers) = (Vec::new(), Vec::new());
         for number in 0..LOCK_CLIENTS + LEASE_CLIENTS {
             let mut endpoints = endpoints.to_vec();
             let first = number % endpoints.len();
             endpoints.rotate_left(first);
             let store =
-                Store::new(&endpoints, TIMEOUT.into()).map_err(|error| Failure::system("make a client", error))?;
+                Store::new(&endpoints, TIMEOUT.into()).map_err(|error| CommandError::system("make a client", error))?;
             let rng = ChaCha8Rng::seed_from_u64(seed ^ (number as u64 + 1).wrapping_mul(0xd134_2543_de82_ef95));
             let (wake, pause) = channel();
             wakers.push(wake);
             let client = Client { number, store, rng, clock: Clock::default(), pause, records: Records::default() };
             let work = move || if number < LOCK_CLIENTS { client.use_lock() } else { client.use_leases() };
             let spawned = std::thread::Builder::new().name(format!("claims-{number}")).spawn(work);
-            threads.push(spawned.map_err(|error| Failure::system("start a thread", error))?);
+            threads.push(spawned.map_err(|error| CommandError::system("start a thread", error))?);
         }
         Ok(Self { threads, wakers, endpoints: endpoints.to_vec() })
     }

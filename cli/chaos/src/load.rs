@@ -10,7 +10,7 @@ use crate::{
     gaps::Gaps,
     watchers::Watchers,
 };
-use iosdb::exit::Failure;
+use iosdb::exit::CommandError;
 use iosdb_checker::history::{
     self, Data, History, Verb,
     store::{self, encode_request},
@@ -72,7 +72,7 @@ struct Shared {
 #[derive(Debug)]
 pub struct Load {
     shared: Arc<Shared>,
-    threads: Vec<JoinHandle<Result<ClientRecord, Failure>>>,
+    threads: Vec<JoinHandle<Result<ClientRecord, CommandError>>>,
     /// Dropping a sender wakes its client from the pause between two operations.
     wakers: Vec<Sender<()>>,
     others: Option<(Claims, Watchers)>,
@@ -107,7 +107,7 @@ pub struct Observations {
 }
 
 impl Load {
-    pub fn start(chaos: &Chaos, endpoints: &[String], seed: u64) -> Result<Self, Failure> {
+    pub fn start(chaos: &Chaos, endpoints: &[String], seed: u64) -> Result<Self, CommandError> {
         let clients = u64::from(chaos.clients);
         let interval = INTERVAL_MIN.max(Span(chaos.length.0 / (OPERATIONS_MAX / clients)));
         let shared = Arc::new(Shared::default());
@@ -120,7 +120,7 @@ impl Load {
             let spawned = std::thread::Builder::new()
                 .name(format!("client-{number}"))
                 .spawn(move || worker.work(interval, most, &pause));
-            threads.push(spawned.map_err(|error| Failure::system("start a thread", error))?);
+            threads.push(spawned.map_err(|error| CommandError::system("start a thread", error))?);
         }
         let others = (Claims::start(endpoints, seed)?, Watchers::start(endpoints)?);
         Ok(Self { shared, threads, wakers, others: Some(others) })
@@ -144,7 +144,7 @@ impl Load {
 
     /// Stops the load, checks that all acknowledged keys exist, and returns the results. All faults must have ended.
     /// With `abandoned` the keys are not checked.
-    pub fn finish(&mut self, abandoned: bool) -> Result<Observations, Failure> {
+    pub fn finish(&mut self, abandoned: bool) -> Result<Observations, CommandError> {
         self.shared.abandoned.store(abandoned, Ordering::Release);
         let counts = self.counts();
         let longest_gap = self.shared.gaps().longest();
@@ -152,7 +152,7 @@ impl Load {
         self.wakers.clear();
         let (mut parts, mut lost, mut kept) = (Vec::new(), Vec::new(), Vec::new());
         for thread in std::mem::take(&mut self.threads) {
-            let work = thread.join().map_err(|_| Failure::system("go on", "a client has panicked"))??;
+            let work = thread.join().map_err(|_| CommandError::system("go on", "a client has panicked"))??;
             parts.push(work.history);
             lost.extend(work.lost);
             kept.extend(work.kept);
@@ -198,7 +198,13 @@ struct Worker {
 }
 
 impl Worker {
-    fn new(number: u64, clients: u64, endpoints: &[String], seed: u64, shared: Arc<Shared>) -> Result<Self, Failure> {
+    fn new(
+        number: u64,
+        clients: u64,
+        endpoints: &[String],
+        seed: u64,
+        shared: Arc<Shared>,
+    ) -> Result<Self, CommandError> {
         let options = ClientOptions { try_timeout: Span::millis(500), ..Default::default() };
         // Each client starts with a different member.
         let mut endpoints = endpoints.to_vec();
@@ -208,7 +214,7 @@ impl Worker {
         Ok(Self {
             number,
             clients,
-            client: client.map_err(|error| Failure::system("make a client", error))?,
+            client: client.map_err(|error| CommandError::system("make a client", error))?,
             clock: Clock::default(),
             rng: ChaCha8Rng::seed_from_u64(seed ^ number.wrapping_mul(0x9e37_79b9_7f4a_7c15)),
             history: History::new(),
@@ -218,7 +224,7 @@ impl Worker {
         })
     }
 
-    fn work(mut self, interval: Span, most: u64, pause: &Receiver<()>) -> Result<ClientRecord, Failure> {
+    fn work(mut self, interval: Span, most: u64, pause: &Receiver<()>) -> Result<ClientRecord, CommandError> {
         while !self.shared.stop.load(Ordering::Acquire) && self.count < most {
             let next = self.clock.now() + interval;
             self.run_operation()?;
@@ -238,7 +244,7 @@ impl Worker {
     }
 
     /// Sends one random operation and counts its outcome.
-    fn run_operation(&mut self) -> Result<(), Failure> {
+    fn run_operation(&mut self) -> Result<(), CommandError> {
         self.count += 1;
         let kept = self.count.is_multiple_of(20).then(|| format!("kept/{}/{}", self.number, self.count));
         let request = match &kept {
@@ -288,7 +294,7 @@ impl Worker {
     }
 
     /// Whether a key exists. Repeats the read until it succeeds; returns false if it never does within the time limit.
-    fn contains(&mut self, key: &str) -> Result<bool, Failure> {
+    fn contains(&mut self, key: &str) -> Result<bool, CommandError> {
         let limit = self.clock.now() + LOOKUP_TIMEOUT;
         while self.clock.now() < limit {
             let exists = vec![Verb::Exists { key: key.into() }];
@@ -299,9 +305,9 @@ impl Worker {
         Ok(false)
     }
 
-    fn ask(&mut self, request: Vec<Verb>, mode: ReadMode, timeout: Span) -> Result<history::Outcome, Failure> {
+    fn ask(&mut self, request: Vec<Verb>, mode: ReadMode, timeout: Span) -> Result<history::Outcome, CommandError> {
         let verbs = request.clone();
-        let payload = encode_request(&request).map_err(|error| Failure::system("encode a request", error))?;
+        let payload = encode_request(&request).map_err(|error| CommandError::system("encode a request", error))?;
         let writes = request.iter().any(Verb::writes);
         let (now, process) = (self.clock.now().0, self.number);
         let (ask, id) = match (writes, mode) {
@@ -310,9 +316,9 @@ impl Worker {
             (false, _) => (Ask::Read(mode), self.history.invoke(now, process, request)),
         };
         let outcome = self.client.call(ask, payload, timeout);
-        let outcome = match outcome.map_err(|error| Failure::system("wait for an answer", error))? {
+        let outcome = match outcome.map_err(|error| CommandError::system("wait for an answer", error))? {
             Outcome::Done { revision, reply } => {
-                store::done(&verbs, revision, &reply).map_err(|error| Failure::system("read an answer", error))?
+                store::done(&verbs, revision, &reply).map_err(|error| CommandError::system("read an answer", error))?
             }
             Outcome::NotDone { .. } => history::Outcome::NotDone,
             Outcome::Unknown { .. } => history::Outcome::Unknown,

@@ -46,7 +46,7 @@ use abuse::BenchAbuse;
 use arguments::Chaos;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use iosdb::{
-    exit::{Exit, Failure},
+    exit::{CommandError, Exit},
     logging,
     options::{Format, GLOBAL, Global, without_empty_variable},
     output,
@@ -110,7 +110,7 @@ fn main() -> ExitCode {
     exit.into()
 }
 
-fn run(Arguments { chaos, mut global, json, command }: Arguments) -> Result<Exit, Failure> {
+fn run(Arguments { chaos, mut global, json, command }: Arguments) -> Result<Exit, CommandError> {
     logging::start(global.log.as_deref().unwrap_or("error"))?;
     if json {
         global.output = Some(Format::Json);

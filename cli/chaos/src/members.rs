@@ -1,7 +1,7 @@
 //! Prepares members whose connections with each other lead through the relay. Clients connect directly.
 
 use crate::relay::Relay;
-use iosdb::{exit::Failure, own_path};
+use iosdb::{exit::CommandError, own_path};
 use iosdb_harness::{Addresses, LocalCluster, configuration, own_address};
 use std::{cmp::Ordering, fs, net::SocketAddr, path::Path};
 
@@ -10,10 +10,11 @@ const CLOSED_PORT: u16 = 7999;
 
 /// Starts the relay, and prepares the members in `root`. Each gets a configuration file of its own, which begins with
 /// `settings`. The addresses do not depend on `seed`, so that two runs with the same seed share no port.
-pub fn prepare(root: &Path, nodes: u8, settings: &str, seed: u64) -> Result<(LocalCluster, Relay), Failure> {
+pub fn prepare(root: &Path, nodes: u8, settings: &str, seed: u64) -> Result<(LocalCluster, Relay), CommandError> {
     let direct: Vec<Addresses> = (0..nodes).map(|_| Addresses::on(own_address())).collect();
     let peers: Vec<SocketAddr> = direct.iter().map(|member| member.peer).collect();
-    let relay = Relay::start(&peers, own_address(), seed).map_err(|error| Failure::system("start the relay", error))?;
+    let relay =
+        Relay::start(&peers, own_address(), seed).map_err(|error| CommandError::system("start the relay", error))?;
     let mut cluster = LocalCluster::prepare(&own_path()?, root, settings, &direct)?;
     for id in cluster.ids() {
         let mut relayed = direct.clone();
@@ -27,7 +28,7 @@ pub fn prepare(root: &Path, nodes: u8, settings: &str, seed: u64) -> Result<(Loc
         }
         let config = root.join(format!("n{id}.toml"));
         let written = fs::write(&config, configuration(settings, &relayed));
-        written.map_err(|error| Failure::system(&format!("write {}", config.display()), error))?;
+        written.map_err(|error| CommandError::system(&format!("write {}", config.display()), error))?;
         cluster.get_mut(id).config = config;
     }
     Ok((cluster, relay))

@@ -1,6 +1,6 @@
 //! The outcome of a fault, and the reasons why a run ends early.
 
-use iosdb::exit::Failure;
+use iosdb::exit::CommandError;
 use iosdb_harness::LaunchError;
 
 /// The outcome of an injected fault.
@@ -20,13 +20,13 @@ pub enum RunError {
     /// The cluster broke a promise.
     Violation(String),
     /// `ios-chaos` itself failed.
-    Failed(Failure),
+    Failed(CommandError),
     /// The user stopped the run.
     Stopped,
 }
 
-impl From<Failure> for RunError {
-    fn from(failure: Failure) -> Self {
+impl From<CommandError> for RunError {
+    fn from(failure: CommandError) -> Self {
         RunError::Failed(failure)
     }
 }
@@ -39,5 +39,5 @@ impl From<LaunchError> for RunError {
 
 /// An error of the operating system. `doing` is the failed action, as in "list a directory".
 pub fn failed(doing: &str, error: impl std::fmt::Display) -> RunError {
-    RunError::Failed(Failure::system(doing, error))
+    RunError::Failed(CommandError::system(doing, error))
 }

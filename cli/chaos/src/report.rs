@@ -2,7 +2,7 @@
 
 use crate::{claim_rules::ClaimCounts, load::Counts, outcome::FaultOutcome, plan::Fault};
 use iosdb::{
-    exit::Failure,
+    exit::CommandError,
     options::{Format, Global},
     output::{columns, data, line},
 };
@@ -89,7 +89,7 @@ impl Report {
         without.map(|(fault, tried)| format!("{fault} ({})", tried.last)).collect()
     }
 
-    pub fn print(&self, global: &Global) -> Result<(), Failure> {
+    pub fn print(&self, global: &Global) -> Result<(), CommandError> {
         match global.output.unwrap_or(Format::Table) {
             Format::Json => line(self.to_json()),
             Format::Table | Format::Wide | Format::Simple => data(self.to_text().as_bytes()),

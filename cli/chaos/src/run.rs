@@ -14,7 +14,7 @@ use crate::{
     test_cluster::TestCluster,
 };
 use iosdb::{
-    exit::{Exit, Failure},
+    exit::{CommandError, Exit},
     options::Global,
     output::notice,
     signals::stop_flag,
@@ -43,7 +43,7 @@ segment_records = 1024
 ";
 
 /// Runs `ios-chaos` and prints its report. The exit code is [`Exit::Error`] unless all checks succeeded.
-pub fn run(global: &Global, chaos: &Chaos) -> Result<Exit, Failure> {
+pub fn run(global: &Global, chaos: &Chaos) -> Result<Exit, CommandError> {
     let seed = chaos.seed.unwrap_or_else(|| ChaCha8Rng::seed_from_u64(unix_ns()).random_range(0..1_000_000));
     let root = make_root(chaos)?;
     notice(format_args!("chaos with seed {seed}, {} members, in {}", chaos.nodes, root.display()));
@@ -52,7 +52,7 @@ pub fn run(global: &Global, chaos: &Chaos) -> Result<Exit, Failure> {
         Err(RunError::Failed(failure)) => return Err(failure),
         Err(RunError::Stopped) => return Ok(Exit::Error),
         Err(RunError::Violation(why)) => {
-            return Err(Failure::new(Exit::Error, format!("{why}; see {}", root.display())));
+            return Err(CommandError::new(Exit::Error, format!("{why}; see {}", root.display())));
         }
     };
     let began = cluster.now();
@@ -61,19 +61,20 @@ pub fn run(global: &Global, chaos: &Chaos) -> Result<Exit, Failure> {
     let report = judge(chaos, seed, cluster, began, rounds, ended)?;
     report.print(global)?;
     if report.kept_in.is_none() {
-        fs::remove_dir_all(&root).map_err(|error| Failure::system(&format!("remove {}", root.display()), error))?;
+        fs::remove_dir_all(&root)
+            .map_err(|error| CommandError::system(&format!("remove {}", root.display()), error))?;
     }
     Ok(if report.end == End::Ok { Exit::Ok } else { Exit::Error })
 }
 
 /// Creates the directory for data, logs and the history. An existing one must be empty.
-fn make_root(chaos: &Chaos) -> Result<PathBuf, Failure> {
+fn make_root(chaos: &Chaos) -> Result<PathBuf, CommandError> {
     let Some(root) = &chaos.dir else { return temp_dir::create(&std::env::temp_dir(), "ios-chaos") };
-    let unusable = |error| Failure::system(&format!("use {}", root.display()), error);
+    let unusable = |error| CommandError::system(&format!("use {}", root.display()), error);
     fs::create_dir_all(root).map_err(unusable)?;
     if fs::read_dir(root).map_err(unusable)?.next().is_some() {
         let message = format!("{} is not empty; name a new directory for this run", root.display());
-        return Err(Failure::new(Exit::Usage, message));
+        return Err(CommandError::new(Exit::Usage, message));
     }
     root.canonicalize().map_err(unusable)
 }
@@ -149,7 +150,7 @@ fn judge(
     began: Time,
     rounds: Vec<Round>,
     ended: Result<(), RunError>,
-) -> Result<Report, Failure> {
+) -> Result<Report, CommandError> {
     let lasted = cluster.now().since(began);
     cluster.relay.heal();
     let observed = cluster.load.finish(ended.is_err())?;
@@ -191,7 +192,7 @@ fn judge(
     if report.kept_in.is_some() {
         let path = root.join(HISTORY);
         let written = fs::write(&path, observed.history.to_string());
-        written.map_err(|error| Failure::system(&format!("write {}", path.display()), error))?;
+        written.map_err(|error| CommandError::system(&format!("write {}", path.display()), error))?;
     }
     Ok(report)
 }

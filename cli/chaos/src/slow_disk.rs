@@ -4,7 +4,7 @@
 //! library, `slow_disk.c`, is compiled for each run. Each member shares a file with this process, which holds two
 //! numbers of 8 bytes: the limit in bytes per second, and the bytes that were written under a limit.
 
-use iosdb::{exit::Failure, temp_dir};
+use iosdb::{exit::CommandError, temp_dir};
 use std::{
     ffi::OsString,
     fs::{self, File},
@@ -56,19 +56,19 @@ impl SlowDisks {
     }
 
     /// Sets the throughput of each disk; `None` for no limit.
-    pub fn limit(&self, bytes_per_second: Option<u64>) -> Result<(), Failure> {
+    pub fn limit(&self, bytes_per_second: Option<u64>) -> Result<(), CommandError> {
         let limit = bytes_per_second.unwrap_or(0).to_ne_bytes();
         let written = self.controls.iter().try_for_each(|(_, file)| file.write_all_at(&limit, 0));
-        written.map_err(|error| Failure::system("limit a disk", error))
+        written.map_err(|error| CommandError::system("limit a disk", error))
     }
 
     /// The bytes that all members have written under a limit.
-    pub fn throttled(&self) -> Result<u64, Failure> {
+    pub fn throttled(&self) -> Result<u64, CommandError> {
         let read = |(_, file): &(PathBuf, File)| {
             let mut count = [0; 8];
             file.read_exact_at(&mut count, 8).map(|()| u64::from_ne_bytes(count))
         };
         let sum: std::io::Result<u64> = self.controls.iter().map(read).sum();
-        sum.map_err(|error| Failure::system("read the counter of a disk", error))
+        sum.map_err(|error| CommandError::system("read the counter of a disk", error))
     }
 }

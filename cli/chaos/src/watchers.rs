@@ -3,7 +3,7 @@
 //! At the end they must have seen the same changes in the same order, and among them every acknowledged write once.
 
 use crate::claim_rules::Seen;
-use iosdb::exit::Failure;
+use iosdb::exit::CommandError;
 use iosdb_client::{Change, Store, StoreError};
 use iosdb_core::{
     ids::Revision,
@@ -43,18 +43,18 @@ fn watch(store: &Store) -> Result<Arrived, StoreError> {
 }
 
 impl Watchers {
-    pub fn start(endpoints: &[String]) -> Result<Self, Failure> {
+    pub fn start(endpoints: &[String]) -> Result<Self, CommandError> {
         let (sender, results) = channel();
         for first in 0..endpoints.len() {
             let mut endpoints = endpoints.to_vec();
             endpoints.rotate_left(first);
             let store =
-                Store::new(&endpoints, TIMEOUT.into()).map_err(|error| Failure::system("make a client", error))?;
+                Store::new(&endpoints, TIMEOUT.into()).map_err(|error| CommandError::system("make a client", error))?;
             let sender = sender.clone();
             // The receiver is gone only if the run has failed.
             let work = move || drop(sender.send((first, watch(&store))));
             let spawned = std::thread::Builder::new().name(format!("watcher-{first}")).spawn(work);
-            spawned.map_err(|error| Failure::system("start a thread", error))?;
+            spawned.map_err(|error| CommandError::system("start a thread", error))?;
         }
         Ok(Self { results, endpoints: endpoints.to_vec() })
     }

@@ -2,7 +2,7 @@
 
 use super::target::{Target, Writer, directory_of};
 use crate::{
-    exit::{Exit, Failure},
+    exit::{CommandError, Exit},
     output::notice,
 };
 use iosdb_core::{
@@ -37,7 +37,7 @@ pub fn write(
     (cluster, member): (ClusterId, NodeId),
     state: &mut Machine<Store>,
     history: &ConfigurationHistory,
-) -> Result<Head, Failure> {
+) -> Result<Head, CommandError> {
     let head = Head::new(cluster, member, unix_ns(), state.revision(), state.applied());
     let (mut encoder, first) = Encoder::begin(&head);
     let mut writer = Writer::open(target)?;
@@ -52,9 +52,9 @@ pub fn write(
     writer.finish().map(|_| head)
 }
 
-pub(super) fn failed(doing: &str, path: &Path) -> impl FnOnce(io::Error) -> Failure {
+pub(super) fn failed(doing: &str, path: &Path) -> impl FnOnce(io::Error) -> CommandError {
     let doing = format!("{doing} {}", path.display());
-    move |error| Failure::system(&doing, error)
+    move |error| CommandError::system(&doing, error)
 }
 
 /// Reads the first line of a backup. `None` if the file is not a backup.
@@ -96,7 +96,7 @@ pub(super) fn is_of_series(path: &Path, name: &str) -> bool {
 
 /// Deletes the oldest backups of a series, so that `keep` are left up to `written`, which is the new one. Files with a
 /// later date do not count: a wrong clock must not make the new backup look like the oldest.
-pub fn delete_oldest(path: &Path, written: &Path, keep: usize) -> Result<(), Failure> {
+pub fn delete_oldest(path: &Path, written: &Path, keep: usize) -> Result<(), CommandError> {
     let directory = directory_of(path);
     let entries = fs::read_dir(directory).and_then(Iterator::collect::<io::Result<Vec<_>>>);
     let entries = entries.map_err(failed("read", directory))?;
@@ -149,8 +149,8 @@ impl Contents {
 }
 
 /// Opens a backup, or standard input for `-`.
-fn open(path: &Path) -> Result<Box<dyn Read>, Failure> {
-    let wrong = |why: &str| Err(Failure::new(Exit::Usage, why));
+fn open(path: &Path) -> Result<Box<dyn Read>, CommandError> {
+    let wrong = |why: &str| Err(CommandError::new(Exit::Usage, why));
     match path.as_os_str() == "-" {
         true if io::stdin().is_terminal() => wrong("standard input is a terminal. Name a backup, or pipe one in"),
         true => Ok(Box::new(io::stdin())),
@@ -160,14 +160,14 @@ fn open(path: &Path) -> Result<Box<dyn Read>, Failure> {
 }
 
 /// Reads a backup once, and restores its state in memory for a cluster with this configuration.
-pub fn read(path: &Path, configuration: &Configuration) -> Result<Backup, Failure> {
+pub fn read(path: &Path, configuration: &Configuration) -> Result<Backup, CommandError> {
     let name = if path.as_os_str() == "-" { "standard input".to_owned() } else { path.display().to_string() };
-    let wrong = |why: &str| Failure::new(Exit::NotDone, format!("{name} {why}"));
+    let wrong = |why: &str| CommandError::new(Exit::NotDone, format!("{name} {why}"));
     let cut_off = || wrong("is cut off: its end is missing");
     let damaged = || wrong("is damaged: its content does not fit its checksum");
     let unreadable = |error: io::Error| match error.kind() {
         ErrorKind::UnexpectedEof => cut_off(),
-        _ => Failure::system(&format!("read {name}"), error),
+        _ => CommandError::system(&format!("read {name}"), error),
     };
     let mut input = BufReader::with_capacity(PIECE, open(path)?);
     let mut line = Vec::new();

@@ -1,4 +1,4 @@
-//! `ios backup` copies the state of a running cluster to a file, `ios restore` founds a new cluster from it.
+//! `ios backup` copies the state of a running cluster to a file, `ios restore` bootstraps a new cluster from it.
 //!
 //! A backup holds every write that was acknowledged before the command began: the command reads the current revision as
 //! any linearizable read does, then asks a member that has reached it for a snapshot. It prefers followers, because the
@@ -14,7 +14,7 @@ pub use restore::restore;
 
 use crate::{
     connection::{Connection, endpoints},
-    exit::{Exit, Failure},
+    exit::{CommandError, Exit},
     members::{self, Member},
     options::{Format, Global},
     output::{data, line, notice},
@@ -49,7 +49,7 @@ const FAILED_RETRY_AFTER: Span = Span::secs(60);
 /// The command gives up after this many failed copies.
 const BROKEN_MAX: usize = 6;
 
-pub fn run(global: &Global, arguments: &Backup) -> Result<Exit, Failure> {
+pub fn run(global: &Global, arguments: &Backup) -> Result<Exit, CommandError> {
     if let Some(BackupCommand::Inspect { file }) = &arguments.command {
         return inspect(global, file);
     }
@@ -81,7 +81,7 @@ fn wait(length: Span) {
 }
 
 /// Takes one backup, and prints its file, revision, member and size.
-fn take(global: &Global, arguments: &Backup, path: &Path) -> Result<(), Failure> {
+fn take(global: &Global, arguments: &Backup, path: &Path) -> Result<(), CommandError> {
     let is_series = arguments.every.is_some() || arguments.keep.is_some();
     let series = path;
     let path = &if is_series { dated(series, &utc(unix_ns())) } else { path.to_owned() };
@@ -89,7 +89,7 @@ fn take(global: &Global, arguments: &Backup, path: &Path) -> Result<(), Failure>
         // Only the names with a date are written, so this one may be any plain file.
         if !series.is_file() && !matches!(Target::of(series)?, Target::File(_)) {
             let message = "--every and --keep write files with a date in the name. Name a file, not a stream";
-            return Err(Failure::new(Exit::Usage, message));
+            return Err(CommandError::new(Exit::Usage, message));
         }
         remove_abandoned(series);
     }
@@ -121,7 +121,7 @@ struct Source {
 enum Broken {
     /// Another member may do better.
     Member(io::Error),
-    File(Failure),
+    File(CommandError),
 }
 
 impl From<io::Error> for Broken {
@@ -130,16 +130,16 @@ impl From<io::Error> for Broken {
     }
 }
 
-impl From<Failure> for Broken {
-    fn from(failure: Failure) -> Self {
+impl From<CommandError> for Broken {
+    fn from(failure: CommandError) -> Self {
         Self::File(failure)
     }
 }
 
 /// Copies a snapshot from a member that has reached the current revision. With `is_stale`, any member will do.
 /// Returns the first line of the backup, and its length.
-fn copy(global: &Global, is_stale: bool, target: &Target) -> Result<(Head, u64), Failure> {
-    let unreachable = |why: String| Failure::new(Exit::Unreachable, format!("no backup was taken: {why}"));
+fn copy(global: &Global, is_stale: bool, target: &Target) -> Result<(Head, u64), CommandError> {
+    let unreachable = |why: String| CommandError::new(Exit::Unreachable, format!("no backup was taken: {why}"));
     let cluster = find_cluster(&endpoints(global)?, global.timeout).map_err(|error| unreachable(error.to_string()))?;
     let revision = if is_stale { Revision(0) } else { current_revision(global)? };
     // Opening a pipe waits for its reader, so it comes before the timeout begins.
@@ -169,7 +169,7 @@ fn copy(global: &Global, is_stale: bool, target: &Target) -> Result<(Head, u64),
 }
 
 /// The revision of a linearizable read.
-fn current_revision(global: &Global) -> Result<Revision, Failure> {
+fn current_revision(global: &Global) -> Result<Revision, CommandError> {
     let nothing = encode_list(&[Transaction::default().operation()]);
     let mut connection = Connection::open(global)?;
     let answer = connection.ask(Access::Read, nothing.into()).map_err(|mut failure| {
@@ -181,7 +181,7 @@ fn current_revision(global: &Global) -> Result<Revision, Failure> {
 }
 
 /// The members that have reached a revision: followers before the leader, then those that have executed most.
-fn sources(global: &Global, cluster: ClusterId, revision: Revision) -> Result<Vec<Source>, Failure> {
+fn sources(global: &Global, cluster: ClusterId, revision: Revision) -> Result<Vec<Source>, CommandError> {
     let source = |Member { endpoint, answer, .. }| Some(Source { endpoint, status: answer.ok()?.status });
     let mut sources: Vec<Source> = members::ask_all(global)?.into_iter().filter_map(source).collect();
     sources.retain(|source| source.status.cluster == Some(cluster) && source.status.revision >= revision);
@@ -206,7 +206,7 @@ fn copy_from(
         Err(Broken::Member(error)) if !matches!(target, Target::File(_)) => {
             let (node, endpoint) = (source.status.node, &source.endpoint);
             let message = format!("the backup is cut off: {node} at {endpoint}: {error}. Run the command again");
-            Err(Failure::new(Exit::Unreachable, message).into())
+            Err(CommandError::new(Exit::Unreachable, message).into())
         }
         Err(broken) => Err(broken),
     }
@@ -229,7 +229,7 @@ fn write(mut copy: SnapshotCopy, head: &Head, mut writer: Writer) -> Result<u64,
 }
 
 /// Checks a backup, and shows what it holds.
-fn inspect(global: &Global, path: &Path) -> Result<Exit, Failure> {
+fn inspect(global: &Global, path: &Path) -> Result<Exit, CommandError> {
     let any = Configuration::new(ConfigurationDraft::default()).expect("the defaults are valid");
     let file::Backup { head, bytes, state, configuration } = file::read(path, &any)?;
     let file::Contents { keys, leases, leased_keys } = file::Contents::of(&state);

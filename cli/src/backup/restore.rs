@@ -7,7 +7,7 @@ use super::{
 use crate::{
     config::Listen,
     connection,
-    exit::{Exit, Failure},
+    exit::{CommandError, Exit},
     options::Global,
     output::notice,
     serve::{data, member_id, write_for_owner},
@@ -18,7 +18,7 @@ use iosdb_net::clock::unix_ns;
 use iosdb_server::{DirectoryError, ServerError};
 use iosdb_store::files::backup::utc;
 
-pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, Failure> {
+pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandError> {
     let config = connection::file(global)?;
     let id = member_id(&config, &arguments.member, global)?;
     let data = data(&arguments.member, id);
@@ -26,7 +26,7 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, Failure> {
     let (theirs, ours) = (&configuration.application, &config.configuration.draft().application);
     if theirs != ours {
         let message = format!("the backup is of a cluster that runs the service {theirs}; ios runs only {ours}");
-        return Err(Failure::new(Exit::Usage, message));
+        return Err(CommandError::new(Exit::Usage, message));
     }
     let Contents { keys, leases, leased_keys } = Contents::of(&state);
     let choice = if arguments.drop_leases { RestoredLeases::Drop } else { RestoredLeases::Keep };
@@ -40,9 +40,9 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, Failure> {
                 "data directory {path} holds a member's data already, which stays as it is. Name a new directory, or \
                  move this one away first"
             );
-            Failure::new(Exit::Usage, message)
+            CommandError::new(Exit::Usage, message)
         }
-        error => Failure::server(error),
+        error => CommandError::server(error),
     })?;
     let (file, listen) = (global.config.as_deref(), Listen::default());
     let command = ServeCommand { id, config: file, data: &data, listen: &listen, log: None };

@@ -2,7 +2,7 @@
 
 use super::file::{failed, head_of, is_of_series};
 use crate::{
-    exit::{Exit, Failure},
+    exit::{CommandError, Exit},
     output::{data, notice},
     temporary::Temporary,
 };
@@ -32,8 +32,8 @@ pub enum Target {
 
 impl Target {
     /// Refuses what a backup must not replace.
-    pub fn of(path: &Path) -> Result<Self, Failure> {
-        let wrong = |why: String| Err(Failure::new(Exit::Usage, format!("{} {why}", path.display())));
+    pub fn of(path: &Path) -> Result<Self, CommandError> {
+        let wrong = |why: String| Err(CommandError::new(Exit::Usage, format!("{} {why}", path.display())));
         let found = fs::metadata(path).ok();
         if path.as_os_str() == "-" || found.as_ref().is_some_and(is_stdout) {
             return if io::stdout().is_terminal() { Err(terminal_error(path)) } else { Ok(Self::Stdout) };
@@ -60,7 +60,7 @@ impl Target {
     }
 
     /// Prints text for the user, without mixing it into the backup.
-    pub fn print(&self, text: &str) -> Result<(), Failure> {
+    pub fn print(&self, text: &str) -> Result<(), CommandError> {
         if matches!(self, Self::Stdout) {
             notice(text);
             return Ok(());
@@ -69,9 +69,9 @@ impl Target {
     }
 }
 
-fn terminal_error(path: &Path) -> Failure {
+fn terminal_error(path: &Path) -> CommandError {
     let why = "is a terminal, and a backup is binary. Name a file, or redirect the output";
-    Failure::new(Exit::Usage, format!("{} {why}", path.display()))
+    CommandError::new(Exit::Usage, format!("{} {why}", path.display()))
 }
 
 fn stdout() -> io::Result<File> {
@@ -98,7 +98,7 @@ pub struct Writer {
 }
 
 impl Writer {
-    pub fn open(target: &Target) -> Result<Self, Failure> {
+    pub fn open(target: &Target) -> Result<Self, CommandError> {
         let (file, path, unfinished) = match target {
             Target::Stdout => (stdout(), Path::new("to standard output"), None),
             Target::Stream(path) => {
@@ -125,7 +125,7 @@ impl Writer {
         Ok(Self { file: file.map_err(failed("write", path))?, path: path.to_owned(), unfinished, written: 0 })
     }
 
-    pub fn write(&mut self, bytes: &[u8]) -> Result<(), Failure> {
+    pub fn write(&mut self, bytes: &[u8]) -> Result<(), CommandError> {
         self.file.write_all(bytes).map_err(failed("write", &self.path))?;
         let before = self.written;
         self.written += bytes.len() as u64;
@@ -141,7 +141,7 @@ impl Writer {
     }
 
     /// Gives a file its name when all of it is durable. Returns the length of the backup.
-    pub fn finish(self) -> Result<u64, Failure> {
+    pub fn finish(self) -> Result<u64, CommandError> {
         // Standard output may be a plain file too.
         if self.file.metadata().is_ok_and(|file| file.is_file()) {
             self.file.sync_all().map_err(failed("write", &self.path))?;

@@ -1,7 +1,7 @@
 //! Watches and leases that exist during a measurement, held by a client on a thread of its own.
 
 use super::report::histogram;
-use crate::exit::{Exit, Failure};
+use crate::exit::{CommandError, Exit};
 use hdrhistogram::Histogram;
 use iosdb_client::driver::{Completion, Driver, DriverOptions, WatchEvent};
 use iosdb_core::{
@@ -54,15 +54,15 @@ pub struct Happened {
 
 /// The client's thread.
 pub struct Client {
-    thread: JoinHandle<Result<Happened, Failure>>,
+    thread: JoinHandle<Result<Happened, CommandError>>,
     stop: Arc<AtomicBool>,
 }
 
 impl Client {
     /// Returns when all watches and leases exist.
-    pub fn start(beside: Beside, endpoints: &[String], client: &ClientOptions) -> Result<Self, Failure> {
+    pub fn start(beside: Beside, endpoints: &[String], client: &ClientOptions) -> Result<Self, CommandError> {
         let options = DriverOptions { sessions: CONNECTIONS, connections: CONNECTIONS, client: client.clone() };
-        let driver = Driver::new(endpoints, options).map_err(|error| Failure::system("make a client", error))?;
+        let driver = Driver::new(endpoints, options).map_err(|error| CommandError::system("make a client", error))?;
         let stop = Arc::new(AtomicBool::new(false));
         let (ready, is_ready) = channel();
         let stopped = stop.clone();
@@ -72,15 +72,15 @@ impl Client {
         match is_ready.recv() {
             Ok(()) => Ok(client),
             // The thread has ended with an error, which `stop` returns.
-            Err(_) => client.stop().and(Err(Failure::new(Exit::Error, "no watches"))),
+            Err(_) => client.stop().and(Err(CommandError::new(Exit::Error, "no watches"))),
         }
     }
 
-    pub fn stop(self) -> Result<Happened, Failure> {
+    pub fn stop(self) -> Result<Happened, CommandError> {
         self.stop.store(true, Ordering::Relaxed);
         self.thread
             .join()
-            .unwrap_or_else(|_| Err(Failure::new(Exit::Error, "the thread with the watches has panicked")))
+            .unwrap_or_else(|_| Err(CommandError::new(Exit::Error, "the thread with the watches has panicked")))
     }
 }
 
@@ -119,7 +119,7 @@ impl Holder {
         Self { beside, driver, begin, writes, early, writing, lateness: histogram() }
     }
 
-    fn run(mut self, ready: &Sender<()>, stop: &AtomicBool) -> Result<Happened, Failure> {
+    fn run(mut self, ready: &Sender<()>, stop: &AtomicBool) -> Result<Happened, CommandError> {
         self.open_watches()?;
         self.grant_leases()?;
         self.begin = self.driver.now();
@@ -156,8 +156,8 @@ impl Holder {
     }
 
     /// Handles what arrives until `limit` at the latest.
-    fn turn(&mut self, limit: Time) -> Result<(), Failure> {
-        self.driver.turn(Some(limit)).map_err(|error| Failure::system("wait for events", error))?;
+    fn turn(&mut self, limit: Time) -> Result<(), CommandError> {
+        self.driver.turn(Some(limit)).map_err(|error| CommandError::system("wait for events", error))?;
         let now = self.driver.now();
         for Completion { operation, outcome, at, .. } in self.driver.completions().collect::<Vec<_>>() {
             if self.writing.remove(&operation)
@@ -175,7 +175,7 @@ impl Holder {
                     List::<Event<'_>>::new(&payload).items().for_each(|event| self.reported(event.revision, now));
                 }
                 WatchEvent::Ended { why, .. } => {
-                    return Err(Failure::new(Exit::Error, format!("a watch has ended: {why}")));
+                    return Err(CommandError::new(Exit::Error, format!("a watch has ended: {why}")));
                 }
             }
         }
@@ -196,7 +196,7 @@ impl Holder {
         self.writes.values().map(|write| u64::from(self.beside.watches - write.reported.min(self.beside.watches))).sum()
     }
 
-    fn open_watches(&mut self) -> Result<(), Failure> {
+    fn open_watches(&mut self) -> Result<(), CommandError> {
         // Its revision is the last one before the watches.
         let revision = self.execute(1, |_| vec![Operation::put(b"bench-watched/begin", b"")])?;
         for number in 0..self.beside.watches {
@@ -206,7 +206,7 @@ impl Holder {
         let mut open = 0;
         while open < self.beside.watches {
             let limit = self.driver.now() + TIMEOUT;
-            self.driver.turn(Some(limit)).map_err(|error| Failure::system("open watches", error))?;
+            self.driver.turn(Some(limit)).map_err(|error| CommandError::system("open watches", error))?;
             let events = std::iter::from_fn(|| self.driver.next_watch_event());
             open += events.filter(|event| matches!(event, WatchEvent::Events { .. })).count() as u32;
         }
@@ -214,7 +214,7 @@ impl Holder {
     }
 
     /// Each lease has a key.
-    fn grant_leases(&mut self) -> Result<(), Failure> {
+    fn grant_leases(&mut self) -> Result<(), CommandError> {
         let leases = self.beside.leases;
         self.execute(leases, |number| vec![Operation::Grant { lease: lease(number), ttl: REFRESH.times(2) }])?;
         let keys: Vec<Vec<u8>> = (0..leases).map(|number| key("leased", number)).collect();
@@ -237,7 +237,11 @@ impl Holder {
     }
 
     /// Executes `count` requests, all of which must succeed. Returns the last revision.
-    fn execute<'a>(&mut self, count: u32, request: impl Fn(u32) -> Vec<Operation<'a>>) -> Result<Revision, Failure> {
+    fn execute<'a>(
+        &mut self,
+        count: u32,
+        request: impl Fn(u32) -> Vec<Operation<'a>>,
+    ) -> Result<Revision, CommandError> {
         let (mut sent, mut ended, mut last) = (0, 0, Revision(0));
         while ended < count {
             while sent < count && ((sent - ended) as usize) < IN_FLIGHT {
@@ -245,13 +249,13 @@ impl Holder {
                 sent += 1;
             }
             let limit = self.driver.now() + TIMEOUT;
-            self.driver.turn(Some(limit)).map_err(|error| Failure::system("wait for answers", error))?;
+            self.driver.turn(Some(limit)).map_err(|error| CommandError::system("wait for answers", error))?;
             for Completion { outcome, .. } in self.driver.completions() {
                 ended += 1;
                 match outcome {
                     Outcome::Done { revision, .. } => last = last.max(revision),
-                    Outcome::NotDone { why } => return Err(Failure::not_done(&why)),
-                    Outcome::Unknown { why } => return Err(Failure::unknown(&why)),
+                    Outcome::NotDone { why } => return Err(CommandError::not_done(&why)),
+                    Outcome::Unknown { why } => return Err(CommandError::unknown(&why)),
                 }
             }
         }

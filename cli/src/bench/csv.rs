@@ -6,7 +6,7 @@
 //!
 //! New results are appended to existing files.
 
-use crate::exit::Failure;
+use crate::exit::CommandError;
 use iosdb_core::time::Span;
 use std::{
     fs::{self, File},
@@ -24,7 +24,7 @@ pub struct CsvFiles {
 
 impl CsvFiles {
     /// Opens both files in `directory`, and creates them and the directory if necessary.
-    pub fn open(directory: &Path) -> Result<Self, Failure> {
+    pub fn open(directory: &Path) -> Result<Self, CommandError> {
         let open = |name: &str| File::options().create(true).append(true).open(directory.join(name));
         let files = fs::create_dir_all(directory).and_then(|()| Ok((open("latency.csv")?, open("results.csv")?)));
         let (latency, mut results) = files.map_err(|error| failed(directory, error))?;
@@ -41,13 +41,13 @@ impl CsvFiles {
     }
 
     /// Appends a run to `results.csv`.
-    pub fn run(&mut self, clients: u32, total: Span, per_second: f64, kbps: f64) -> Result<(), Failure> {
+    pub fn run(&mut self, clients: u32, total: Span, per_second: f64, kbps: f64) -> Result<(), CommandError> {
         let row = format!("{clients},{},{per_second:.2},{kbps:.2}", total.0 / 1_000_000);
         let written = self.latency.flush().and_then(|()| writeln!(self.results, "{row}"));
         written.map_err(|error| failed(&self.directory, error))
     }
 }
 
-fn failed(directory: &Path, error: io::Error) -> Failure {
-    Failure::system(&format!("write results in {}", directory.display()), error)
+fn failed(directory: &Path, error: io::Error) -> CommandError {
+    CommandError::system(&format!("write results in {}", directory.display()), error)
 }

@@ -17,7 +17,7 @@ use super::{
     schedule::Schedule,
     workload::{Length, RequestGenerator, Workload},
 };
-use crate::exit::{Exit, Failure};
+use crate::exit::{CommandError, Exit};
 use bytes::Bytes;
 use iosdb_client::driver::{Completion, Driver, DriverOptions};
 use iosdb_core::{
@@ -69,7 +69,7 @@ pub fn run(
     servers: &Servers,
     csv_files: Option<&mut CsvFiles>,
     on_progress: OnProgress<'_>,
-) -> Result<Measurement, Failure> {
+) -> Result<Measurement, CommandError> {
     let mut requests = RequestGenerator::new(&plan.workload);
     let driver = prepare(plan, &mut requests)?;
     let mut generator = Generator::new(plan, driver, requests, servers, csv_files);
@@ -82,7 +82,7 @@ pub fn run(
 ///
 /// A client that only reads stays with its first member, which is random, as long as that member serves its reads. With
 /// its first write it would switch to the leader. So for a workload without writes, a separate client writes the keys.
-fn prepare(plan: &Plan, requests: &mut RequestGenerator) -> Result<Driver, Failure> {
+fn prepare(plan: &Plan, requests: &mut RequestGenerator) -> Result<Driver, CommandError> {
     let sessions = u64::from(plan.sessions().0);
     let mut driver = driver(plan)?;
     let keys = plan.workload.keys;
@@ -102,11 +102,11 @@ fn prepare(plan: &Plan, requests: &mut RequestGenerator) -> Result<Driver, Failu
     Ok(driver)
 }
 
-fn driver(plan: &Plan) -> Result<Driver, Failure> {
+fn driver(plan: &Plan) -> Result<Driver, CommandError> {
     let (sessions, connections) = plan.sessions();
     let client = plan.client.clone();
     let options = DriverOptions { sessions: sessions as usize, connections: connections as usize, client };
-    Driver::new(&plan.endpoints, options).map_err(|error| Failure::system("make a client", error))
+    Driver::new(&plan.endpoints, options).map_err(|error| CommandError::system("make a client", error))
 }
 
 fn close_sessions(mut driver: Driver) {
@@ -122,7 +122,7 @@ fn run_requests(
     driver: &mut Driver,
     count: u64,
     mut request: impl FnMut(u64) -> (Ask, Bytes),
-) -> Result<(), Failure> {
+) -> Result<(), CommandError> {
     let at_once = u64::from(plan.sessions().0 * CLIENTS_PER_SESSION);
     let (mut submitted, mut ended) = (0, 0);
     while ended < count {
@@ -137,8 +137,8 @@ fn run_requests(
             ended += 1;
             match completion.outcome {
                 Outcome::Done { .. } => failure,
-                Outcome::NotDone { why } => Some(Failure::not_done(&why)),
-                Outcome::Unknown { why } => Some(Failure::unknown(&why)),
+                Outcome::NotDone { why } => Some(CommandError::not_done(&why)),
+                Outcome::Unknown { why } => Some(CommandError::unknown(&why)),
             }
         });
         if let Some(mut failure) = failure {
@@ -206,7 +206,7 @@ impl<'a> Generator<'a> {
         }
     }
 
-    fn run(&mut self, on_progress: OnProgress<'_>) -> Result<(), Failure> {
+    fn run(&mut self, on_progress: OnProgress<'_>) -> Result<(), CommandError> {
         let mut ended = Vec::new();
         let mut progress_at = Time::ZERO;
         loop {
@@ -290,7 +290,7 @@ impl<'a> Generator<'a> {
         self.pending.begin(operation, PendingRequest { due, read, number });
     }
 
-    fn ended(&mut self, completion: Completion) -> Result<(), Failure> {
+    fn ended(&mut self, completion: Completion) -> Result<(), CommandError> {
         let Some(request) = self.pending.end(completion.operation) else { return Ok(()) };
         self.schedule.end(completion.at);
         let within = match self.phase {
@@ -312,7 +312,7 @@ impl<'a> Generator<'a> {
         if let Some(csv_files) = self.csv_files.as_mut().filter(|_| done) {
             let begun = request.due.0.wrapping_add(self.unix_offset);
             let written = csv_files.request(begun, number, took, completion.tries, request.read);
-            written.map_err(|error| Failure::system("write latency.csv", error))?;
+            written.map_err(|error| CommandError::system("write latency.csv", error))?;
         }
         Ok(())
     }
@@ -366,8 +366,8 @@ impl PendingRequests {
     }
 }
 
-fn poll_failed(error: std::io::Error) -> Failure {
-    Failure::new(Exit::Error, format!("cannot wait for answers: {error}"))
+fn poll_failed(error: std::io::Error) -> CommandError {
+    CommandError::new(Exit::Error, format!("cannot wait for answers: {error}"))
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! A temporary cluster, for measurements that name none.
 
-use crate::{children::program::own_path, exit::Failure, options::Global, temp_dir, temporary::Temporary};
+use crate::{children::program::own_path, exit::CommandError, options::Global, temp_dir, temporary::Temporary};
 use iosdb_core::time::Span;
 use iosdb_harness::{Addresses, LocalCluster};
 use iosdb_server::Persistence;
@@ -13,11 +13,11 @@ pub struct TempDir(Temporary);
 
 impl TempDir {
     /// Creates a new directory in `parent`.
-    pub fn create(parent: &Path) -> Result<Self, Failure> {
+    pub fn create(parent: &Path) -> Result<Self, CommandError> {
         let path = temp_dir::create(parent, "ios-bench")?;
         let log = path.join("log");
         let made = Temporary::create(path, |_| fs::create_dir(&log));
-        let (directory, ()) = made.map_err(|error| Failure::system(&format!("make {}", log.display()), error))?;
+        let (directory, ()) = made.map_err(|error| CommandError::system(&format!("make {}", log.display()), error))?;
         Ok(Self(directory))
     }
 
@@ -32,7 +32,11 @@ pub fn is_wanted(global: &Global) -> bool {
 }
 
 /// Starts a member at each of the addresses, with its data in `directory`, and waits for a leader.
-pub fn start(members: &[Addresses], persistence: Persistence, directory: &TempDir) -> Result<LocalCluster, Failure> {
+pub fn start(
+    members: &[Addresses],
+    persistence: Persistence,
+    directory: &TempDir,
+) -> Result<LocalCluster, CommandError> {
     let section = if persistence == Persistence::None { "unsafe" } else { "journal" };
     let settings = format!("[{section}]\npersistence = \"{}\"\n", persistence.name());
     let mut cluster = LocalCluster::prepare(&own_path()?, directory.path(), &settings, members)?;

@@ -27,7 +27,7 @@ pub use probe::{disk, put};
 
 use crate::{
     connection::{check_ports, client_options, endpoints},
-    exit::{Exit, Failure},
+    exit::{CommandError, Exit},
     options::Global,
 };
 use arguments::{BenchRun, BenchSweep, Load};
@@ -45,11 +45,11 @@ use std::io::{IsTerminal, stderr};
 use workload::{Length, Workload};
 
 /// `ios bench run`: measures one number of clients.
-pub fn run(global: &Global, bench: &BenchRun) -> Result<Exit, Failure> {
+pub fn run(global: &Global, bench: &BenchRun) -> Result<Exit, CommandError> {
     let workload = Workload::new(&bench.load)?;
     if bench.rate.is_some() && workload.interval > Span::ZERO {
         let message = "with --rate, requests follow a fixed schedule: the interval of the workload must be 0";
-        return Err(Failure::new(Exit::Usage, message));
+        return Err(CommandError::new(Exit::Usage, message));
     }
     on_cluster(global, &bench.load, |target| {
         let servers = &target.servers;
@@ -74,11 +74,11 @@ fn beside(bench: &BenchRun, workload: &Workload) -> Option<Beside> {
 }
 
 /// `ios bench sweep`: measures several numbers of clients, one after the other.
-pub fn sweep(global: &Global, bench: &BenchSweep) -> Result<Exit, Failure> {
+pub fn sweep(global: &Global, bench: &BenchSweep) -> Result<Exit, CommandError> {
     let workload = Workload::new(&bench.load)?;
     if bench.clients_min > bench.clients_max {
         let message = format!("--clients-min {} is above --clients-max {}", bench.clients_min, bench.clients_max);
-        return Err(Failure::new(Exit::Usage, message));
+        return Err(CommandError::new(Exit::Usage, message));
     }
     on_cluster(global, &bench.load, |target| {
         let servers = &target.servers;
@@ -104,8 +104,8 @@ struct Target {
 fn on_cluster(
     global: &Global,
     load: &Load,
-    measure: impl FnOnce(&Target) -> Result<Exit, Failure>,
-) -> Result<Exit, Failure> {
+    measure: impl FnOnce(&Target) -> Result<Exit, CommandError>,
+) -> Result<Exit, CommandError> {
     let client = client_options(global);
     if local::is_wanted(global) {
         let directory = TempDir::create(&load.data)?;
@@ -139,7 +139,7 @@ fn run_once(
     plan: Plan,
     servers: &Servers,
     mut csv_files: Option<&mut CsvFiles>,
-) -> Result<(Plan, Measurement), Failure> {
+) -> Result<(Plan, Measurement), CommandError> {
     let bar = progress_bar(plan.clients);
     let measured = load::run(&plan, servers, csv_files.as_deref_mut(), &mut |done, all| {
         bar.set_length(all);
@@ -162,10 +162,10 @@ fn progress_bar(clients: u32) -> ProgressBar {
 }
 
 /// Fails if a run had no successful request, because it has measured nothing.
-fn verdict(runs: &[(Plan, Measurement)]) -> Result<Exit, Failure> {
+fn verdict(runs: &[(Plan, Measurement)]) -> Result<Exit, CommandError> {
     match runs.iter().find(|(_, measured)| measured.done() == 0) {
         Some((plan, _)) => {
-            Err(Failure::new(Exit::Error, format!("no request succeeded with {} clients", plan.clients)))
+            Err(CommandError::new(Exit::Error, format!("no request succeeded with {} clients", plan.clients)))
         }
         None => Ok(Exit::Ok),
     }

@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     connection::Connection,
-    exit::{Exit, Failure},
+    exit::{CommandError, Exit},
     options::Global,
 };
 use bytes::Bytes;
@@ -30,7 +30,7 @@ const WARM_UP: u64 = 100;
 
 /// `ios bench disk`: measures synced writes in each chosen mode. The modes take turns, so that other load on the disk
 /// affects all of them alike.
-pub fn disk(global: &Global, bench: &BenchDisk) -> Result<Exit, Failure> {
+pub fn disk(global: &Global, bench: &BenchDisk) -> Result<Exit, CommandError> {
     let directory = TempDir::create(&bench.measure.data)?;
     let probes = bench.persistence.iter().zip(0..);
     let probes =
@@ -45,7 +45,7 @@ pub fn disk(global: &Global, bench: &BenchDisk) -> Result<Exit, Failure> {
 }
 
 /// `ios bench put`: measures single puts, and after each put one synced write of the same size.
-pub fn put(global: &Global, bench: &BenchPut) -> Result<Exit, Failure> {
+pub fn put(global: &Global, bench: &BenchPut) -> Result<Exit, CommandError> {
     let directory = TempDir::create(&bench.measure.data)?;
     let mut probe = DiskProbe::new(directory.path(), bench.persistence, 0, bench.measure.size)?;
     let mut global = global.clone();
@@ -63,7 +63,7 @@ pub fn put(global: &Global, bench: &BenchPut) -> Result<Exit, Failure> {
     for round in 0..bench.measure.count + WARM_UP {
         let key = format!("bench/{}", round % SLOTS);
         let request = encode(&[Operation::put(key.as_bytes(), &value)]);
-        let request = request.map_err(|error| Failure::new(Exit::Usage, error.to_string()))?;
+        let request = request.map_err(|error| CommandError::new(Exit::Usage, error.to_string()))?;
         let begun = clock.now();
         connection.ask(Access::Write, request)?;
         let took = clock.now().since(begun);
@@ -92,9 +92,9 @@ struct DiskProbe {
 }
 
 impl DiskProbe {
-    fn new(root: &Path, wanted: Persistence, file: u64, size: u32) -> Result<Self, Failure> {
+    fn new(root: &Path, wanted: Persistence, file: u64, size: u32) -> Result<Self, CommandError> {
         let mut probe = Self {
-            files: Files::new(root, wanted).map_err(|error| Failure::system("open the directory", error))?,
+            files: Files::new(root, wanted).map_err(|error| CommandError::system("open the directory", error))?,
             file: FileId::Segment(file),
             wanted,
             clock: Clock::default(),
@@ -118,7 +118,7 @@ impl DiskProbe {
         }
     }
 
-    fn write_once(&mut self) -> Result<(), Failure> {
+    fn write_once(&mut self) -> Result<(), CommandError> {
         let at = self.written % SLOTS * self.bytes.len() as u64;
         self.written += 1;
         let write = DiskAction::Write { file: self.file, writes: vec![(at, self.bytes.clone())] };
@@ -128,7 +128,7 @@ impl DiskProbe {
         Ok(())
     }
 
-    fn perform(&mut self, action: &DiskAction) -> Result<(), Failure> {
-        self.files.try_perform(action).map_err(|error| Failure::system("write to the disk", error))
+    fn perform(&mut self, action: &DiskAction) -> Result<(), CommandError> {
+        self.files.try_perform(action).map_err(|error| CommandError::system("write to the disk", error))
     }
 }

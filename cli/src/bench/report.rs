@@ -2,7 +2,7 @@
 
 use super::{beside::Happened, cpu::Servers, load::Plan, measurement::Measurement};
 use crate::{
-    exit::Failure,
+    exit::CommandError,
     options::{Format, Global},
     output::{columns, data, line},
 };
@@ -18,7 +18,7 @@ pub fn histogram() -> Histogram<u64> {
 }
 
 /// Prints one row per histogram.
-pub fn times(global: &Global, rows: &[(&str, &Histogram<u64>)]) -> Result<(), Failure> {
+pub fn times(global: &Global, rows: &[(&str, &Histogram<u64>)]) -> Result<(), CommandError> {
     if global.output == Some(Format::Json) {
         return line(Value::from_iter(rows.iter().map(|(name, times)| times_json(name, times))));
     }
@@ -32,7 +32,7 @@ pub fn run(
     servers: &Servers,
     measured: &Measurement,
     beside: Option<&Happened>,
-) -> Result<(), Failure> {
+) -> Result<(), CommandError> {
     if global.output == Some(Format::Json) {
         let mut run = run_json(plan, servers, measured);
         if let Some(Happened { watches, leases, lateness, missing }) = beside {
@@ -85,7 +85,7 @@ pub fn run(
 }
 
 /// Prints the result of `ios bench sweep`: one row per run.
-pub fn sweep(global: &Global, servers: &Servers, runs: &[(Plan, Measurement)]) -> Result<(), Failure> {
+pub fn sweep(global: &Global, servers: &Servers, runs: &[(Plan, Measurement)]) -> Result<(), CommandError> {
     if global.output == Some(Format::Json) {
         return line(Value::from_iter(runs.iter().map(|(plan, measured)| run_json(plan, servers, measured))));
     }

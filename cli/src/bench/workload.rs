@@ -17,7 +17,7 @@ use crate::{
         ConfigError,
         ini::{self, SectionKeys},
     },
-    exit::{Exit, Failure},
+    exit::{CommandError, Exit},
 };
 use bytes::Bytes;
 use iosdb_core::time::Span;
@@ -59,7 +59,7 @@ impl Default for Workload {
 impl Workload {
     /// Combines the options with the workload file. Fails if the file is invalid or the keys are too short to be
     /// different.
-    pub fn new(load: &Load) -> Result<Self, Failure> {
+    pub fn new(load: &Load) -> Result<Self, CommandError> {
         let mut workload = match &load.workload {
             Some(path) => Self::load(path)?,
             None => Self::default(),
@@ -77,15 +77,15 @@ impl Workload {
         let digits = workload.digits();
         if workload.key_size < digits {
             let message = format!("{} keys need keys of {digits} bytes, not {}", workload.keys, workload.key_size);
-            return Err(Failure::new(Exit::Usage, message));
+            return Err(CommandError::new(Exit::Usage, message));
         }
         Ok(workload)
     }
 
-    fn load(path: &Path) -> Result<Self, Failure> {
+    fn load(path: &Path) -> Result<Self, CommandError> {
         let text = std::fs::read_to_string(path)
-            .map_err(|error| Failure::new(Exit::Usage, format!("cannot read {}: {error}", path.display())))?;
-        Self::parse(&path.display().to_string(), &text).map_err(Failure::from)
+            .map_err(|error| CommandError::new(Exit::Usage, format!("cannot read {}: {error}", path.display())))?;
+        Self::parse(&path.display().to_string(), &text).map_err(CommandError::from)
     }
 
     /// Parses a workload file. `file` is its name in errors.

@@ -6,7 +6,7 @@ use super::{
     write_message,
 };
 use crate::{
-    exit::{Exit, Failure},
+    exit::{CommandError, Exit},
     output::notice,
     signals,
 };
@@ -54,10 +54,10 @@ struct Guard {
     stop_at: Option<Time>,
 }
 
-pub fn run(command: &[OsString]) -> Result<Exit, Failure> {
-    let by_hand = || Failure::new(Exit::Usage, "`ios guard` is started by `ios lock`, not by hand");
+pub fn run(command: &[OsString]) -> Result<Exit, CommandError> {
+    let by_hand = || CommandError::new(Exit::Usage, "`ios guard` is started by `ios lock`, not by hand");
     let (socket, stdin) = connect().ok_or_else(by_hand)?;
-    let mut requests = read_messages(socket.try_clone().map_err(|error| Failure::system("copy a socket", error))?);
+    let mut requests = read_messages(socket.try_clone().map_err(|error| CommandError::system("copy a socket", error))?);
     let Some(Request::Start(policy, deadline)) = requests.next() else { return Err(by_hand()) };
     // A service manager signals all processes of a service. The guard has to outlive the command.
     let (sender, events) = channel();
@@ -66,14 +66,15 @@ pub fn run(command: &[OsString]) -> Result<Exit, Failure> {
     // The end of the requests means that the parent has ended.
     let mut requests = requests.chain([Request::Stop { grace: policy.grace }]);
     let read = move || requests.try_for_each(|request| sender.send(Some(request)));
-    thread::Builder::new().spawn(read).map_err(|error| Failure::system("start a thread", error))?;
-    setsid().map_err(|error| Failure::system("leave the terminal", error))?;
+    thread::Builder::new().spawn(read).map_err(|error| CommandError::system("start a thread", error))?;
+    setsid().map_err(|error| CommandError::system("leave the terminal", error))?;
     tree::adopt_orphans()?;
     // With this name, `pkill -9 ios` leaves the guard to clean up.
     let _ = fs::write("/proc/self/comm", "guard");
     // The command stays in the guard's process group. As the leader of one, `setsid COMMAND` would fork and exit.
     let child = program::tied_to_parent(&command[0], Signal::KILL)?.args(&command[1..]).stdin(stdin).spawn();
-    let child = child.map_err(|error| Failure::new(Exit::CannotRun, format!("cannot start a process: {error}")))?;
+    let child =
+        child.map_err(|error| CommandError::new(Exit::CannotRun, format!("cannot start a process: {error}")))?;
     let mut guard = Guard {
         socket,
         policy,

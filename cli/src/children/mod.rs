@@ -16,7 +16,7 @@ pub mod program;
 mod tree;
 
 use crate::{
-    exit::{Exit, Failure},
+    exit::{CommandError, Exit},
     options::Global,
 };
 use clap::Subcommand;
@@ -69,7 +69,7 @@ pub enum InternalCommand {
     },
 }
 
-pub fn run(command: &InternalCommand) -> Result<Exit, Failure> {
+pub fn run(command: &InternalCommand) -> Result<Exit, CommandError> {
     match command {
         InternalCommand::Guard { command } => guard::run(command),
         InternalCommand::Tie { parent, signal, command } => Err(program::exec(*parent, *signal, command)),
@@ -132,7 +132,7 @@ pub struct Launcher {
 }
 
 impl Launcher {
-    pub fn new(global: &Global, command: &[OsString], policy: Policy) -> Result<Self, Failure> {
+    pub fn new(global: &Global, command: &[OsString], policy: Policy) -> Result<Self, CommandError> {
         program::check(&command[0])?;
         tree::check()?;
         if !policy.allows_daemons {
@@ -140,7 +140,7 @@ impl Launcher {
         }
         // While SIGCHLD is ignored, the kernel discards exit codes.
         signal_hook::flag::register(SIGCHLD, Arc::default())
-            .map_err(|error| Failure::system("handle signals", error))?;
+            .map_err(|error| CommandError::system("handle signals", error))?;
         Ok(Self {
             command: command.to_vec(),
             policy,
@@ -155,9 +155,9 @@ impl Launcher {
         environment: &[(&str, OsString)],
         deadline: Deadline,
         notify: impl Fn(CommandEvent) + Clone + Send + 'static,
-    ) -> Result<GuardedCommand, Failure> {
+    ) -> Result<GuardedCommand, CommandError> {
         let failure =
-            |error| Failure::new(Exit::CannotRun, format!("cannot run {}: {error}", self.command[0].display()));
+            |error| CommandError::new(Exit::CannotRun, format!("cannot run {}: {error}", self.command[0].display()));
         let (socket, guard_end) = UnixStream::pair().map_err(failure)?;
         send_stdin(&socket).map_err(failure)?;
         let events = socket.try_clone().map_err(failure)?;

@@ -1,6 +1,6 @@
 //! Finds the programs that `ios` starts: the user's command, and itself.
 
-use crate::exit::{Exit, Failure};
+use crate::exit::{CommandError, Exit};
 use rustix::{
     fs::{Access, access},
     process::Signal,
@@ -23,8 +23,8 @@ const DEFAULT_PATH: &str = "/bin:/usr/bin";
 const SHEBANG_MAX: u64 = 256;
 
 /// The path of this very program. An upgrade may have replaced or deleted its file since the start.
-pub fn own_path() -> Result<PathBuf, Failure> {
-    let path = env::current_exe().map_err(|error| Failure::system("find this program", error))?;
+pub fn own_path() -> Result<PathBuf, CommandError> {
+    let path = env::current_exe().map_err(|error| CommandError::system("find this program", error))?;
     let identity = |path: &Path| fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));
     let is_replaced = identity(Path::new(RUNNING)).is_some_and(|running| identity(&path) != Some(running));
     Ok(if is_replaced { RUNNING.into() } else { path })
@@ -33,17 +33,17 @@ pub fn own_path() -> Result<PathBuf, Failure> {
 /// A command for `program` that gets `signal` when the thread that starts it ends, even by SIGKILL.
 ///
 /// The request has to be made between `fork` and `exec`, where only unsafe code can run. So `ios tie` makes it.
-pub fn tied_to_parent(program: &OsStr, signal: Signal) -> Result<Command, Failure> {
+pub fn tied_to_parent(program: &OsStr, signal: Signal) -> Result<Command, CommandError> {
     let mut command = Command::new(own_path()?);
     command.arg("tie").args([process::id().to_string(), signal.as_raw().to_string()]).arg("--").arg(program);
     Ok(command)
 }
 
 /// The other half of [`tied_to_parent`]. It returns only if the command cannot be run.
-pub fn exec(parent: u32, signal: i32, command: &[OsString]) -> Failure {
+pub fn exec(parent: u32, signal: i32, command: &[OsString]) -> CommandError {
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::process::set_parent_process_death_signal(Signal::from_named_raw(signal)) {
-        return Failure::system("follow the parent process", error);
+        return CommandError::system("follow the parent process", error);
     }
     if std::os::unix::process::parent_id() != parent {
         crate::signals::exit_by(signal);
@@ -52,7 +52,7 @@ pub fn exec(parent: u32, signal: i32, command: &[OsString]) -> Failure {
 }
 
 /// Fails if a program cannot be run. Without this check, a standby would find that out at the failover.
-pub fn check(program: &OsStr) -> Result<(), Failure> {
+pub fn check(program: &OsStr) -> Result<(), CommandError> {
     let candidates: Vec<PathBuf> = match program.as_bytes().contains(&b'/') {
         true => vec![program.into()],
         false => {
@@ -73,11 +73,11 @@ pub fn check(program: &OsStr) -> Result<(), Failure> {
             false if program.as_bytes().contains(&b' ') => "; for a line of the shell, write: sh -c 'LINE'".to_owned(),
             false => String::new(),
         };
-        Failure::new(Exit::CommandNotFound, format!("cannot run {}: not found in PATH{advice}", program.display()))
+        CommandError::new(Exit::CommandNotFound, format!("cannot run {}: not found in PATH{advice}", program.display()))
     }))
 }
 
-fn check_file(path: &Path) -> Result<(), Failure> {
+fn check_file(path: &Path) -> Result<(), CommandError> {
     check_executable(path).map_err(|error| cannot_run(path.display(), &error))?;
     // A program may be executable without being readable.
     let mut head = Vec::new();
@@ -99,7 +99,7 @@ fn check_executable(path: &Path) -> io::Result<()> {
 }
 
 /// The exit codes are those of shells.
-fn cannot_run(program: impl std::fmt::Display, error: &io::Error) -> Failure {
+fn cannot_run(program: impl std::fmt::Display, error: &io::Error) -> CommandError {
     let exit = if error.kind() == ErrorKind::NotFound { Exit::CommandNotFound } else { Exit::CannotRun };
-    Failure::new(exit, format!("cannot run {program}: {error}"))
+    CommandError::new(exit, format!("cannot run {program}: {error}"))
 }

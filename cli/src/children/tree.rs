@@ -2,7 +2,7 @@
 //!
 //! A subreaper becomes the parent of every orphan below it. So not even a daemon leaves its tree of processes.
 
-use crate::exit::Failure;
+use crate::exit::CommandError;
 use iosdb_core::time::Span;
 use iosdb_net::clock::Clock;
 use rustix::process::{Pid, Signal, kill_process};
@@ -36,20 +36,20 @@ impl Process {
 }
 
 /// Fails if descendants cannot be found. The `/proc` of another namespace would name the wrong processes.
-pub fn check() -> Result<(), Failure> {
+pub fn check() -> Result<(), CommandError> {
     let is_own = fs::read_link("/proc/self").is_ok_and(|own| own.as_os_str() == &*std::process::id().to_string());
     if cfg!(target_os = "linux") && !is_own {
         let why = "/proc does not show this process; mount it with: mount -t proc proc /proc";
-        return Err(Failure::system("supervise a command", why));
+        return Err(CommandError::system("supervise a command", why));
     }
     Ok(())
 }
 
 /// Makes this process a subreaper, on systems that have them.
-pub fn adopt_orphans() -> Result<(), Failure> {
+pub fn adopt_orphans() -> Result<(), CommandError> {
     #[cfg(target_os = "linux")]
     rustix::process::set_child_subreaper(Some(rustix::process::getpid()))
-        .map_err(|error| Failure::system("become a subreaper", error))?;
+        .map_err(|error| CommandError::system("become a subreaper", error))?;
     Ok(())
 }
 

@@ -1,7 +1,7 @@
 //! The answer of `ios leader`, in each format.
 
 use crate::{
-    exit::{Exit, Failure},
+    exit::{CommandError, Exit},
     options::{Format, Global},
     output::{columns, data, field, line, notice},
 };
@@ -10,7 +10,7 @@ use iosdb_store::recipes::Leader;
 use serde_json::{Map, Value};
 
 /// Prints who leads the election `name`, and returns the exit code.
-pub fn print(global: &Global, name: &[u8], leader: Option<&Leader>) -> Result<Exit, Failure> {
+pub fn print(global: &Global, name: &[u8], leader: Option<&Leader>) -> Result<Exit, CommandError> {
     match (global.output.unwrap_or(Format::Simple), leader) {
         (Format::Json, _) => line(json(name, leader))?,
         (_, None) => notice("there is no leader"),

@@ -3,7 +3,7 @@
 use super::{CLUSTER_CHECK_INTERVAL, Event, arguments::Run, once::Period, printable, requests::check_cluster};
 use crate::{
     children::{CommandEvent, Deadline, Ending, GRACE_MAX, Launcher, Policy},
-    exit::{Exit, Failure},
+    exit::{CommandError, Exit},
     options::Global,
     output::notice,
     signals,
@@ -50,7 +50,7 @@ pub fn run(
     target: Target,
     arguments: &Run,
     once_per: Option<Span>,
-) -> Result<i32, Failure> {
+) -> Result<i32, CommandError> {
     let grace = Span(arguments.ttl.0 / 3).min(GRACE_MAX);
     let launcher = Launcher::new(global, &arguments.command, Policy { grace, allows_daemons: false })?;
     let (sender, events) = super::events()?;
@@ -91,7 +91,7 @@ pub fn run(
 }
 
 impl Holder<'_> {
-    fn enqueue(&mut self) -> Result<(), Failure> {
+    fn enqueue(&mut self) -> Result<(), CommandError> {
         (self.holding, self.behind) = (None, None);
         let options = ClaimOptions { target: Some(self.target.clone()), ttl: self.arguments.ttl, give_up: Time::NEVER };
         let sender = self.sender.clone();
@@ -107,7 +107,7 @@ impl Holder<'_> {
     }
 
     /// Waits until the claim is held for long enough to start the command. The inner error is a signal to stop.
-    fn acquire(&mut self) -> Result<Result<Holding, i32>, Failure> {
+    fn acquire(&mut self) -> Result<Result<Holding, i32>, CommandError> {
         let wait = if self.arguments.r#try { Span::ZERO } else { self.arguments.wait.unwrap_or(Span::FOREVER) };
         let mut check_at = self.clock.now() + CLUSTER_CHECK_INTERVAL;
         loop {
@@ -135,7 +135,7 @@ impl Holder<'_> {
         }
     }
 
-    fn report_while_waiting(&mut self, report: Report, wait: Span) -> Result<(), Failure> {
+    fn report_while_waiting(&mut self, report: Report, wait: Span) -> Result<(), CommandError> {
         match report {
             Report::Waiting { behind } => {
                 // Cron would send the line by mail, although nothing is wrong.
@@ -146,7 +146,9 @@ impl Holder<'_> {
             }
             Report::Held(holding) | Report::Unconfirmed(holding) => (self.holding, self.behind) = (Some(holding), None),
             Report::Repeating { why } => self.retrying(why),
-            Report::Ended(End::Failed(why)) => return Err(Failure::new(Exit::NotDone, format!("not obtained: {why}"))),
+            Report::Ended(End::Failed(why)) => {
+                return Err(CommandError::new(Exit::NotDone, format!("not obtained: {why}")));
+            }
             Report::Ended(_) => {
                 notice("the lock was lost before the command could start; waiting for it again");
                 self.enqueue()?;
@@ -164,23 +166,26 @@ impl Holder<'_> {
     }
 
     /// The error after the wait. The cluster may have failed since it reported the key ahead, so it is asked again.
-    fn not_obtained(&self) -> Failure {
+    fn not_obtained(&self) -> CommandError {
         let Some(behind) = &self.behind else {
             let why = self.last_error.as_deref().unwrap_or("no member answered in time");
-            return Failure::new(Exit::Unreachable, format!("not obtained: {why}"));
+            return CommandError::new(Exit::Unreachable, format!("not obtained: {why}"));
         };
         match self.store.get(behind) {
             Ok(value) => {
                 let value = value.map(|value| value.bytes).filter(|value| !value.is_empty());
                 let holder = value.map(|value| format!(": {}", printable(&value))).unwrap_or_default();
-                Failure::new(Exit::NotObtained, format!("not obtained: {} is ahead{holder}", behind.escape_ascii()))
+                CommandError::new(
+                    Exit::NotObtained,
+                    format!("not obtained: {} is ahead{holder}", behind.escape_ascii()),
+                )
             }
-            Err(error) => Failure::new(Exit::Unreachable, format!("not obtained: {error}")),
+            Err(error) => CommandError::new(Exit::Unreachable, format!("not obtained: {error}")),
         }
     }
 
     /// Runs the command, and returns when all its processes have ended.
-    fn supervise(&mut self, launcher: &Launcher, holding: &Holding) -> Result<Ending, Failure> {
+    fn supervise(&mut self, launcher: &Launcher, holding: &Holding) -> Result<Ending, CommandError> {
         let fence = holding.fence.as_ref().expect("a claim with a target has a fence");
         let token = OsString::from(fence.token.to_string());
         let environment = [("IOS_LOCK_TOKEN", token), ("IOS_LOCK_KEY", OsStr::from_bytes(&fence.key).to_owned())];
@@ -214,7 +219,7 @@ impl Holder<'_> {
             }
             if let Some(names) = survivors.as_ref().filter(|_| is_lost) {
                 let why = format!("another client may hold the lock, but this still runs after SIGKILL: {names}");
-                return Err(Failure::new(Exit::StillRunning, why));
+                return Err(CommandError::new(Exit::StillRunning, why));
             }
         }
     }

@@ -11,7 +11,7 @@ mod requests;
 use crate::{
     children::CommandEvent,
     connection::{CLOSE_TIMEOUT, check_ports, client_options, endpoints},
-    exit::{Exit, Failure},
+    exit::{CommandError, Exit},
     options::Global,
     signals,
 };
@@ -33,7 +33,7 @@ const SHOWN_MAX: usize = 300;
 /// How often a command that waits calls [`check_cluster`].
 const CLUSTER_CHECK_INTERVAL: Span = Span::millis(500);
 
-pub fn run(global: &Global, command: &ClaimCommand) -> Result<Exit, Failure> {
+pub fn run(global: &Global, command: &ClaimCommand) -> Result<Exit, CommandError> {
     let bytes = |text: &OsStr| text.as_bytes().to_vec();
     match command {
         ClaimCommand::Lock { name, once_per, run } => {
@@ -54,10 +54,10 @@ pub fn run(global: &Global, command: &ClaimCommand) -> Result<Exit, Failure> {
     }
 }
 
-fn hold(global: &Global, target: Target, run: &Run, once_per: Option<Span>) -> Result<Exit, Failure> {
+fn hold(global: &Global, target: Target, run: &Run, once_per: Option<Span>) -> Result<Exit, CommandError> {
     with_store(global, global.timeout, |store| {
         match (hold::run(global, store, target, run, once_per), run.conflict_exit_code) {
-            (Err(Failure { exit: Exit::NotObtained | Exit::False, .. }), Some(code)) => Ok(code.into()),
+            (Err(CommandError { exit: Exit::NotObtained | Exit::False, .. }), Some(code)) => Ok(code.into()),
             (result, _) => result,
         }
     })
@@ -67,11 +67,11 @@ fn hold(global: &Global, target: Target, run: &Run, once_per: Option<Span>) -> R
 fn with_store(
     global: &Global,
     close_timeout: Span,
-    body: impl FnOnce(&Store) -> Result<i32, Failure>,
-) -> Result<Exit, Failure> {
+    body: impl FnOnce(&Store) -> Result<i32, CommandError>,
+) -> Result<Exit, CommandError> {
     let store = connect(global)?;
     let result = body(&store);
-    let is_unreachable = matches!(result, Err(Failure { exit: Exit::Unreachable, .. }));
+    let is_unreachable = matches!(result, Err(CommandError { exit: Exit::Unreachable, .. }));
     store.with_timeout(if is_unreachable { CLOSE_TIMEOUT } else { close_timeout }.into()).close();
     match result? {
         0 => Ok(Exit::Ok),
@@ -80,7 +80,7 @@ fn with_store(
     }
 }
 
-fn connect(global: &Global) -> Result<Store, Failure> {
+fn connect(global: &Global) -> Result<Store, CommandError> {
     let endpoints = endpoints(global)?;
     check_ports(&endpoints)?;
     Ok(Store::with_options(endpoints, global.timeout.into(), client_options(global))?)
@@ -91,11 +91,11 @@ enum Event {
     Signal(i32),
     Command(CommandEvent),
     /// Another cluster has replaced that of a registration.
-    Replaced(Failure),
+    Replaced(CommandError),
 }
 
 /// A channel that gets the signals for the command from now on.
-fn events() -> Result<(Sender<Event>, Receiver<Event>), Failure> {
+fn events() -> Result<(Sender<Event>, Receiver<Event>), CommandError> {
     let (sender, events) = channel();
     let forward = sender.clone();
     signals::handle(&signals::FORWARDED, move |signal| drop(forward.send(Event::Signal(signal))))?;
@@ -118,7 +118,7 @@ fn printable(value: &[u8]) -> String {
     String::from_utf8_lossy(value).chars().take(SHOWN_MAX).map(|c| if c.is_control() { '?' } else { c }).collect()
 }
 
-fn leader(global: &Global, name: &[u8], watch: bool) -> Result<Exit, Failure> {
+fn leader(global: &Global, name: &[u8], watch: bool) -> Result<Exit, CommandError> {
     signals::exit_on_stop()?;
     let (store, (sender, reports)) = (connect(global)?, channel());
     store.run_recipe(|_| Observer::new(name), move |report| drop(sender.send(report)))?;
@@ -137,13 +137,13 @@ fn leader(global: &Global, name: &[u8], watch: bool) -> Result<Exit, Failure> {
         };
         let exit = match report {
             Some(Report::Leader(leader)) => election::print(global, name, leader.as_ref())?,
-            Some(Report::Ended(End::Failed(why))) => return Err(Failure::new(Exit::NotDone, why)),
+            Some(Report::Ended(End::Failed(why))) => return Err(CommandError::new(Exit::NotDone, why)),
             Some(Report::Repeating { why }) => {
                 last_error = why;
                 continue;
             }
             Some(_) => continue,
-            None => return Err(Failure::new(Exit::Unreachable, last_error)),
+            None => return Err(CommandError::new(Exit::Unreachable, last_error)),
         };
         is_known = true;
         if !watch {

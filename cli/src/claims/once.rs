@@ -5,7 +5,7 @@
 
 use super::requests::grant;
 use crate::{
-    exit::{Exit, Failure},
+    exit::{CommandError, Exit},
     output::notice,
     shell_commands::quoted,
 };
@@ -25,7 +25,7 @@ pub struct Period {
 
 impl Period {
     /// Fails with [`Exit::False`] if the command has already succeeded within the period.
-    pub fn begin(store: &Store, name: &[u8], length: Span) -> Result<Self, Failure> {
+    pub fn begin(store: &Store, name: &[u8], length: Span) -> Result<Self, CommandError> {
         let key = [PREFIX, name].concat();
         // The record may come from a run with a longer period.
         if let Some(record) = store.get(&key)?
@@ -36,14 +36,14 @@ impl Period {
                 super::printable(&record.bytes),
                 quoted(&String::from_utf8_lossy(&key))
             );
-            return Err(Failure::new(Exit::False, why));
+            return Err(CommandError::new(Exit::False, why));
         }
         Ok(Self { key, lease: grant(store, ttl(length))? })
     }
 
     /// Records a successful run. `holder` describes its process.
-    pub fn record(self, store: &Store, holder: &[u8]) -> Result<(), Failure> {
-        match store.put_with_lease(&self.key, holder, self.lease).map_err(Failure::from) {
+    pub fn record(self, store: &Store, holder: &[u8]) -> Result<(), CommandError> {
+        match store.put_with_lease(&self.key, holder, self.lease).map_err(CommandError::from) {
             Ok(_) => Ok(()),
             Err(failure) if failure.exit == Exit::False => {
                 notice("the command has run for longer than --once-per, so the next run may begin at once");
@@ -51,7 +51,7 @@ impl Period {
             }
             Err(failure) => {
                 let why = format!("the command has succeeded, but may run again: that is not recorded: {failure}");
-                Err(Failure::new(Exit::Unknown, why))
+                Err(CommandError::new(Exit::Unknown, why))
             }
         }
     }
@@ -63,7 +63,7 @@ impl Period {
 }
 
 /// The time since a lease was granted, or `None` if it has ended.
-fn age(store: &Store, lease: LeaseId) -> Result<Option<Span>, Failure> {
+fn age(store: &Store, lease: LeaseId) -> Result<Option<Span>, CommandError> {
     Ok(store.lease(lease)?.map(|lease| lease.ttl.saturating_sub(lease.remaining).into()))
 }
 

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     children::{CommandEvent, Deadline, GRACE_MAX, Launcher, Policy},
-    exit::{Exit, Failure},
+    exit::{CommandError, Exit},
     options::Global,
     output::notice,
     signals,
@@ -38,7 +38,7 @@ struct Registration<'a> {
 }
 
 /// Returns the command's exit code.
-pub fn run(global: &Global, store: &Store, arguments: &Register) -> Result<i32, Failure> {
+pub fn run(global: &Global, store: &Store, arguments: &Register) -> Result<i32, CommandError> {
     let launcher = Launcher::new(global, &arguments.command, Policy { grace: GRACE_MAX, allows_daemons: false })?;
     let (sender, events) = super::events()?;
     let (key, value) = (arguments.key.as_bytes(), arguments.value.as_bytes());
@@ -64,7 +64,7 @@ pub fn run(global: &Global, store: &Store, arguments: &Register) -> Result<i32, 
     result
 }
 
-fn supervise(launcher: &Launcher, sender: Sender<Event>, events: &Receiver<Event>) -> Result<i32, Failure> {
+fn supervise(launcher: &Launcher, sender: Sender<Event>, events: &Receiver<Event>) -> Result<i32, CommandError> {
     for event in events.try_iter() {
         if let Event::Signal(signal) = event
             && signals::is_stop(signal)
@@ -80,7 +80,7 @@ fn supervise(launcher: &Launcher, sender: Sender<Event>, events: &Receiver<Event
             Event::Command(CommandEvent::Notice(text)) => notice(text),
             Event::Command(CommandEvent::Survivors(survivors)) => {
                 let why = format!("the command has ended, but this still runs after SIGKILL: {survivors}");
-                return Err(Failure::new(Exit::StillRunning, why));
+                return Err(CommandError::new(Exit::StillRunning, why));
             }
             Event::Command(CommandEvent::Ended(ending)) => return replaced.map_or(Ok(ending.code), Err),
             Event::Replaced(failure) => {
@@ -96,7 +96,7 @@ fn supervise(launcher: &Launcher, sender: Sender<Event>, events: &Receiver<Event
 impl Registration<'_> {
     /// Renews the registration three times within its time to live, until the sender of `ended` is dropped. Fails
     /// if another cluster has replaced its own.
-    fn keep(&mut self, store: &Store, ended: &Receiver<()>) -> Result<(), Failure> {
+    fn keep(&mut self, store: &Store, ended: &Receiver<()>) -> Result<(), CommandError> {
         let (mut clock, interval) = (Clock::default(), Span(self.ttl.0 / 3));
         let (mut next, mut last_error) = (clock.now() + interval, None);
         while ended.recv_timeout(until(clock.now(), next)) == Err(RecvTimeoutError::Timeout) {
@@ -123,7 +123,7 @@ impl Registration<'_> {
     }
 
     /// Refreshes or replaces the lease, and writes the key if needed. Returns whether it has written it.
-    fn renew(&mut self, store: &Store) -> Result<bool, Failure> {
+    fn renew(&mut self, store: &Store) -> Result<bool, CommandError> {
         let lease = match self.lease {
             Some(lease) if store.refresh(lease)? => lease,
             _ => {
@@ -137,7 +137,7 @@ impl Registration<'_> {
         if self.is_written
             && let Some(entry) = store.get(self.key)?
         {
-            let taken = || Failure::new(Exit::False, format!("another client has overwritten {key}"));
+            let taken = || CommandError::new(Exit::False, format!("another client has overwritten {key}"));
             return if entry.lease == lease { Ok(false) } else { Err(taken()) };
         }
         let write = Transaction::new()
@@ -147,7 +147,7 @@ impl Registration<'_> {
         let is_permanent = store.commit(&write)?.succeeded;
         if is_permanent {
             let why = format!("not done: {key} exists without a lease, and would be deleted; register another key");
-            return Err(Failure::new(Exit::NotDone, why));
+            return Err(CommandError::new(Exit::NotDone, why));
         }
         self.is_written = true;
         Ok(true)

@@ -1,36 +1,36 @@
 //! Requests that several commands make, and the exit codes for their errors.
 
-use crate::exit::{Exit, Failure};
+use crate::exit::{CommandError, Exit};
 use iosdb_client::{Brief, ExecutionError, LeaseId, Store, StoreError};
 use iosdb_core::time::Span;
 
-impl From<StoreError> for Failure {
+impl From<StoreError> for CommandError {
     fn from(error: StoreError) -> Self {
         let exit = match &error {
-            StoreError::NotDone(why) => return Failure::not_done(why),
-            StoreError::Unknown(why) => return Failure::unknown(why),
+            StoreError::NotDone(why) => return CommandError::not_done(why),
+            StoreError::Unknown(why) => return CommandError::unknown(why),
             StoreError::Refused(problem @ ExecutionError::LeaseNotFound(_)) => {
-                return Failure::new(Exit::False, problem.to_string());
+                return CommandError::new(Exit::False, problem.to_string());
             }
             StoreError::Unreachable(_) => Exit::Unreachable,
             StoreError::Invalid(_) => Exit::Usage,
             StoreError::Refused(_) | StoreError::ReplyLost(Brief::Refused) => Exit::NotDone,
             _ => Exit::Error,
         };
-        Failure::new(exit, error.to_string())
+        CommandError::new(exit, error.to_string())
     }
 }
 
 /// Fails if another cluster has replaced that of the client, which would wait for its own for ever.
-pub fn check_cluster(store: &Store) -> Result<(), Failure> {
+pub fn check_cluster(store: &Store) -> Result<(), CommandError> {
     // Any key will do: the read shows whether the client's cluster answers at other addresses.
-    match store.seems_replaced().then(|| store.get("-").map_err(Failure::from)) {
+    match store.seems_replaced().then(|| store.get("-").map_err(CommandError::from)) {
         Some(Err(failure)) if failure.exit == Exit::Unreachable => Err(failure),
         _ => Ok(()),
     }
 }
 
 /// Creates the lease for a later write. If this fails, that write is not done.
-pub fn grant(store: &Store, ttl: Span) -> Result<LeaseId, Failure> {
-    store.grant(ttl.into()).map_err(|error| Failure::from(error).of_preparation())
+pub fn grant(store: &Store, ttl: Span) -> Result<LeaseId, CommandError> {
+    store.grant(ttl.into()).map_err(|error| CommandError::from(error).of_preparation())
 }

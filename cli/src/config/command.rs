@@ -2,7 +2,7 @@
 
 use super::{CLIENT_PORT, ClusterFile, ConfigError, HTTP_PORT, Origin, PEER_PORT, ResolvedSetting, prototype};
 use crate::{
-    exit::{Exit, Failure},
+    exit::{CommandError, Exit},
     options::{Format, Global},
     output::{data, line, notice},
 };
@@ -88,14 +88,14 @@ pub enum Preset {
     Fpaxos,
 }
 
-pub fn run(global: &Global, config: &Config) -> Result<Exit, Failure> {
+pub fn run(global: &Global, config: &Config) -> Result<Exit, CommandError> {
     match config {
         Config::Show { file, origin } => show(global, file.as_ref(), *origin),
         Config::Check { file } => check(global, file.as_ref()),
         Config::Convert { file, to } => convert(file, to.as_deref()),
         Config::Example(example) => {
             let text = example.text()?;
-            ClusterFile::parse("the example", &text).map_err(Failure::from)?;
+            ClusterFile::parse("the example", &text).map_err(CommandError::from)?;
             data(text.as_bytes()).map(|()| Exit::Ok)
         }
     }
@@ -112,22 +112,22 @@ fn load(global: &Global, file: Option<&PathBuf>) -> Result<(String, ClusterFile,
     }
 }
 
-fn convert(file: &Path, to: Option<&Path>) -> Result<Exit, Failure> {
+fn convert(file: &Path, to: Option<&Path>) -> Result<Exit, CommandError> {
     let (name, text) = (file.display().to_string(), super::read_file(file)?);
     if !prototype::is_ini(&name, &text) {
-        return Err(Failure::new(Exit::Usage, format!("{name} already has the format of ios.toml")));
+        return Err(CommandError::new(Exit::Usage, format!("{name} already has the format of ios.toml")));
     }
     let converted = prototype::convert(&name, &text)?;
     let converted =
         format!("# Converted from {name}. Missing settings have their defaults: see `ios config show`.\n\n{converted}");
     let Some(to) = to else { return data(converted.as_bytes()).map(|()| Exit::Ok) };
     let written = File::create_new(to).and_then(|mut file| file.write_all(converted.as_bytes()));
-    written.map_err(|error| Failure::system(&format!("write {}", to.display()), error))?;
+    written.map_err(|error| CommandError::system(&format!("write {}", to.display()), error))?;
     notice(format_args!("wrote {}", to.display()));
     Ok(Exit::Ok)
 }
 
-fn show(global: &Global, file: Option<&PathBuf>, origin: bool) -> Result<Exit, Failure> {
+fn show(global: &Global, file: Option<&PathBuf>, origin: bool) -> Result<Exit, CommandError> {
     let (name, _, settings) = load(global, file)?;
     if global.output == Some(Format::Json) {
         return line(Value::from_iter(settings.iter().map(|setting| to_json(&name, setting)))).map(|()| Exit::Ok);
@@ -174,7 +174,7 @@ fn to_json(file: &str, setting: &ResolvedSetting) -> Value {
     json!({ "section": setting.section, "key": setting.key, "value": value, "origin": origin })
 }
 
-fn check(global: &Global, file: Option<&PathBuf>) -> Result<Exit, Failure> {
+fn check(global: &Global, file: Option<&PathBuf>) -> Result<Exit, CommandError> {
     let (name, file, _) = load(global, file)?;
     let draft = file.configuration.draft();
     let members =
@@ -219,7 +219,7 @@ fn warnings(file: &ClusterFile) -> Vec<String> {
 
 impl Example {
     /// The host of each member.
-    fn hosts(&self) -> Result<Vec<&String>, Failure> {
+    fn hosts(&self) -> Result<Vec<&String>, CommandError> {
         let count = self.hosts.len();
         let why = match (&self.hosts[..], self.nodes) {
             ([host], nodes) => return Ok(vec![host; nodes.unwrap_or(3).into()]),
@@ -229,10 +229,10 @@ impl Example {
             }
             (hosts, _) => return Ok(hosts.iter().collect()),
         };
-        Err(Failure::new(Exit::Usage, why))
+        Err(CommandError::new(Exit::Usage, why))
     }
 
-    fn text(&self) -> Result<String, Failure> {
+    fn text(&self) -> Result<String, CommandError> {
         let hosts = self.hosts()?;
         let nodes = hosts.len();
         let (quorum, thrifty, delegate, participant) = match self.preset {

@@ -57,7 +57,7 @@ pub fn restart(member: &Member) -> Advice {
 }
 
 /// Advice to run a member whose data is lost with an empty directory, which joins the cluster of the members that
-/// answer. If these still wait for the founding, there is nothing to join.
+/// answer. If these still wait for the bootstrap, there is nothing to join.
 pub fn replace(member: &Member, all: &[Member]) -> Advice {
     let id = member.node.map_or("ID".to_owned(), |node| node.0.to_string());
     if statuses(all).next().is_some() && statuses(all).all(|status| status.cluster.is_none()) {

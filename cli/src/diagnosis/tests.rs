@@ -158,9 +158,9 @@ fn a_member_that_is_down_is_started_as_it_was() {
 }
 
 #[test]
-fn a_member_that_the_founding_waits_for_is_formatted_and_does_not_join() {
-    let founding = |report: &mut Report| (report.status.reachable, report.status.cluster) = (vec![NodeId(0)], None);
-    let mut members = [member(0, founding), silent(1)];
+fn a_member_that_the_bootstrap_waits_for_is_formatted_and_does_not_join() {
+    let bootstrap = |report: &mut Report| (report.status.reachable, report.status.cluster) = (vec![NodeId(0)], None);
+    let mut members = [member(0, bootstrap), silent(1)];
     members[1].start = None;
     let said = diagnose(&members).iter().find(|finding| finding.member == Some(1)).unwrap().advice();
     assert!(said.contains("`ios init --id 1 ") && !said.contains("--join"), "{said}");

@@ -2,7 +2,7 @@
 
 use crate::{
     config::check_address,
-    exit::{Exit, Failure},
+    exit::{CommandError, Exit},
     options::{span_or_zero, ttl},
 };
 use clap::{Args, Subcommand};
@@ -276,8 +276,8 @@ pub struct Prefix {
 impl Prefix {
     /// The prefix that this option makes of a command's argument, or `None` if that stays a key. Without an argument,
     /// the prefix is empty.
-    pub fn of<'a>(&'a self, argument: Option<&'a OsString>) -> Result<Option<&'a [u8]>, Failure> {
-        let usage = |why| Err(Failure::new(Exit::Usage, why));
+    pub fn of<'a>(&'a self, argument: Option<&'a OsString>) -> Result<Option<&'a [u8]>, CommandError> {
+        let usage = |why| Err(CommandError::new(Exit::Usage, why));
         let Some(value) = &self.as_prefix else { return Ok(None) };
         // `etcdctl` takes true or false after each flag.
         match (value.as_ref().map(|value| value.as_bytes()), argument.map(|argument| argument.as_bytes())) {
@@ -289,11 +289,12 @@ impl Prefix {
     }
 
     /// Like [`Self::of`], for a command whose argument is a prefix anyway.
-    pub fn always<'a>(&'a self, argument: Option<&'a OsString>) -> Result<&'a [u8], Failure> {
+    pub fn always<'a>(&'a self, argument: Option<&'a OsString>) -> Result<&'a [u8], CommandError> {
         match self.of(argument)? {
-            None if self.as_prefix.is_some() => {
-                Err(Failure::new(Exit::Usage, "this takes a prefix. For one key: ios get KEY, or ios watch --key KEY"))
-            }
+            None if self.as_prefix.is_some() => Err(CommandError::new(
+                Exit::Usage,
+                "this takes a prefix. For one key: ios get KEY, or ios watch --key KEY",
+            )),
             prefix => Ok(prefix.or(argument.map(|prefix| prefix.as_bytes())).unwrap_or_default()),
         }
     }

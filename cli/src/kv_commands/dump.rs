@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     connection::{Answer, Connection, endpoints},
-    exit::{Exit, Failure},
+    exit::{CommandError, Exit},
     options::{Format, Global},
     output::{columns, data, line, notice},
     temp_dir,
@@ -48,9 +48,14 @@ const LINE_MAX: u64 = 8 << 20;
 // ---- Export.
 
 /// Prints all keys with a prefix, as they were at one revision.
-pub fn export(connection: &mut Connection, global: &Global, prefix: &[u8], at: Option<u64>) -> Result<Exit, Failure> {
+pub fn export(
+    connection: &mut Connection,
+    global: &Global,
+    prefix: &[u8],
+    at: Option<u64>,
+) -> Result<Exit, CommandError> {
     let cluster = find_cluster(&endpoints(global)?, global.timeout);
-    let cluster = cluster.map_err(|error| Failure::new(Exit::Unreachable, error.to_string()))?;
+    let cluster = cluster.map_err(|error| CommandError::new(Exit::Unreachable, error.to_string()))?;
     let mut pages = Pages::new(prefix, at, None, Part::Entries)?;
     let (mut keys, mut ended) = (0_u64, 0_u64);
     let mut ttls = BTreeMap::new();
@@ -83,7 +88,7 @@ fn entry(
     connection: &mut Connection,
     pair: Pair<'_>,
     ttls: &mut BTreeMap<LeaseId, Option<Span>>,
-) -> Result<Option<String>, Failure> {
+) -> Result<Option<String>, CommandError> {
     let lease = pair.metadata.lease;
     if lease == LeaseId::NONE {
         return Ok(Some(export::line(pair, None)));
@@ -96,14 +101,14 @@ fn entry(
 }
 
 /// The time to live of a lease, or `None` if it has ended.
-pub(super) fn ttl_of(connection: &mut Connection, lease: LeaseId) -> Result<Option<Span>, Failure> {
+pub(super) fn ttl_of(connection: &mut Connection, lease: LeaseId) -> Result<Option<Span>, CommandError> {
     let answer = connection.ask(Access::Read, request(&[Operation::ShowLease { lease, keys: false }]))?;
     if matches!(Reply::decode(&answer.reply), Ok(Reply::Refused(ExecutionError::LeaseNotFound(_)))) {
         return Ok(None);
     }
     match outcome_of(&answer.reply)? {
         OperationReply::Lease { ttl, .. } => Ok(Some(ttl)),
-        _ => Err(Failure::new(Exit::Error, "invalid answer: not a lease")),
+        _ => Err(CommandError::new(Exit::Error, "invalid answer: not a lease")),
     }
 }
 
@@ -172,14 +177,14 @@ struct Reader<'f> {
 
 impl<'f> Reader<'f> {
     /// Reads the first line.
-    fn open(mut file: &'f File, name: &Path) -> Result<Self, Failure> {
-        file.rewind().map_err(|error| Failure::system(&format!("read {}", name.display()), error))?;
+    fn open(mut file: &'f File, name: &Path) -> Result<Self, CommandError> {
+        file.rewind().map_err(|error| CommandError::system(&format!("read {}", name.display()), error))?;
         let head = Head { revision: Revision(0), prefix: Vec::new() };
         let name = name.display().to_string();
         let mut reader = Self { input: BufReader::new(file), name, line: 0, head, keys: 0, last: None };
         let text = reader.line()?;
         if backup::Head::parse(&text).is_some() {
-            return Err(reader.wrong("this is a backup, which founds a new cluster: see `ios restore --help`"));
+            return Err(reader.wrong("this is a backup, which bootstraps a new cluster: see `ios restore --help`"));
         }
         let fields = reader.fields(&text)?;
         if fields.format.as_deref() != Some(FORMAT) {
@@ -193,7 +198,7 @@ impl<'f> Reader<'f> {
     }
 
     /// Reads the next key. `None` after the last one, if the file is complete.
-    fn next(&mut self) -> Result<Option<Entry>, Failure> {
+    fn next(&mut self) -> Result<Option<Entry>, CommandError> {
         let fields = self.line().and_then(|text| self.fields(&text))?;
         if let Some(keys) = fields.keys {
             if keys != self.keys {
@@ -240,24 +245,24 @@ impl<'f> Reader<'f> {
     }
 
     /// Reads the next line. Fails at the end of the file.
-    fn line(&mut self) -> Result<Vec<u8>, Failure> {
+    fn line(&mut self) -> Result<Vec<u8>, CommandError> {
         self.text()?.ok_or_else(|| {
-            Failure::new(
+            CommandError::new(
                 Exit::NotDone,
                 format!("{}: the file ends after line {}, and is cut off", self.name, self.line),
             )
         })
     }
 
-    fn fields(&self, text: &[u8]) -> Result<Fields, Failure> {
+    fn fields(&self, text: &[u8]) -> Result<Fields, CommandError> {
         serde_json::from_slice(text).map_err(|error| self.wrong(&error.to_string()))
     }
 
     /// Reads the next line. `None` at the end of the file.
-    fn text(&mut self) -> Result<Option<Vec<u8>>, Failure> {
+    fn text(&mut self) -> Result<Option<Vec<u8>>, CommandError> {
         let mut text = Vec::new();
         let read = self.input.by_ref().take(LINE_MAX).read_until(b'\n', &mut text);
-        read.map_err(|error| Failure::system(&format!("read {}", self.name), error))?;
+        read.map_err(|error| CommandError::system(&format!("read {}", self.name), error))?;
         if text.is_empty() {
             return Ok(None);
         }
@@ -268,14 +273,14 @@ impl<'f> Reader<'f> {
         Ok(Some(text))
     }
 
-    fn wrong(&self, why: &str) -> Failure {
-        Failure::new(Exit::NotDone, format!("{}:{}: {why}", self.name, self.line))
+    fn wrong(&self, why: &str) -> CommandError {
+        CommandError::new(Exit::NotDone, format!("{}:{}: {why}", self.name, self.line))
     }
 }
 
 /// Opens a file so that it can be read twice. Copies a pipe, or standard input for `-`, to a temporary file.
-fn open(path: &Path) -> Result<File, Failure> {
-    let failed = |error| Failure::system(&format!("read {}", path.display()), error);
+fn open(path: &Path) -> Result<File, CommandError> {
+    let failed = |error| CommandError::system(&format!("read {}", path.display()), error);
     let mut input: Box<dyn Read> = if path.as_os_str() == "-" {
         Box::new(io::stdin())
     } else {
@@ -290,8 +295,8 @@ fn open(path: &Path) -> Result<File, Failure> {
     let file = File::options().read(true).write(true).create_new(true).open(&copy);
     // Without a name, the file is gone when this process ends.
     let removed = std::fs::remove_dir_all(&directory);
-    let mut file = file.map_err(|error| Failure::system(&format!("make {}", copy.display()), error))?;
-    removed.map_err(|error| Failure::system(&format!("remove {}", directory.display()), error))?;
+    let mut file = file.map_err(|error| CommandError::system(&format!("make {}", copy.display()), error))?;
+    removed.map_err(|error| CommandError::system(&format!("remove {}", directory.display()), error))?;
     io::copy(&mut input, &mut file).map_err(failed)?;
     Ok(file)
 }
@@ -304,9 +309,9 @@ pub fn import(
     global: &Global,
     path: Option<&Path>,
     replace: bool,
-) -> Result<Exit, Failure> {
+) -> Result<Exit, CommandError> {
     if path.is_none() && io::stdin().is_terminal() {
-        return Err(Failure::new(Exit::Usage, "name a file, or pipe an export into this command, or use --etcd"));
+        return Err(CommandError::new(Exit::Usage, "name a file, or pipe an export into this command, or use --etcd"));
     }
     let path = path.unwrap_or(Path::new("-"));
     let file = open(path)?;
@@ -321,7 +326,7 @@ pub fn import(
         let Import { written, .. } = import;
         let exit = if failure.exit == Exit::Unknown { Exit::Unknown } else { Exit::Error };
         let advice = "nothing is lost if you import the file again";
-        Failure::new(exit, format!("{written} of {all} keys were written, then this failed: {failure}; {advice}"))
+        CommandError::new(exit, format!("{written} of {all} keys were written, then this failed: {failure}; {advice}"))
     })?;
     let Import { written, deleted, revision, .. } = import;
     if replace && import.has_lost_results {
@@ -341,7 +346,7 @@ pub fn import(
     Ok(Exit::Ok)
 }
 
-fn not_done(mut failure: Failure) -> Failure {
+fn not_done(mut failure: CommandError) -> CommandError {
     failure.message = format!("nothing was written: {}", failure.message);
     failure
 }
@@ -359,7 +364,7 @@ struct Import<'c> {
 }
 
 impl Import<'_> {
-    fn run(&mut self, reader: &mut Reader<'_>, replace: bool) -> Result<(), Failure> {
+    fn run(&mut self, reader: &mut Reader<'_>, replace: bool) -> Result<(), CommandError> {
         // So no revision up to that of the export is given out a second time.
         self.send(&request(&[Operation::Raise { revision: reader.head.revision }]))?;
         let prefix = reader.head.prefix.clone();
@@ -394,7 +399,7 @@ impl Import<'_> {
     }
 
     /// Sends operations as one request, and deletes what did not fit into their limit.
-    fn send(&mut self, batch: &[u8]) -> Result<(), Failure> {
+    fn send(&mut self, batch: &[u8]) -> Result<(), CommandError> {
         let answer = self.ask(&Bytes::copy_from_slice(batch))?;
         self.revision = answer.revision;
         for (operation, outcome) in List::<Operation<'_>>::new(batch).items().zip(outcomes_of(&answer.reply)?) {
@@ -408,14 +413,14 @@ impl Import<'_> {
         Ok(())
     }
 
-    fn ask(&mut self, request: &Bytes) -> Result<Answer, Failure> {
+    fn ask(&mut self, request: &Bytes) -> Result<Answer, CommandError> {
         let (answer, has_lost) = ask_again(self.connection, Access::Write, request)?;
         self.has_lost_results |= has_lost;
         Ok(answer)
     }
 
     /// Finds a new lease for each one of these entries, with its whole time left.
-    fn renew(&mut self, entries: &[Entry]) -> Result<(), Failure> {
+    fn renew(&mut self, entries: &[Entry]) -> Result<(), CommandError> {
         let needed: BTreeMap<LeaseId, Span> = entries.iter().filter_map(|entry| entry.lease).collect();
         let (old, new): (Vec<LeaseId>, Vec<LeaseId>) =
             needed.keys().filter_map(|lease| Some((*lease, *self.leases.get(lease)?))).unzip();
@@ -443,7 +448,7 @@ impl Import<'_> {
 }
 
 /// Reads the entries for one request, and tells whether they are the last ones.
-fn read_some(reader: &mut Reader<'_>) -> Result<(Vec<Entry>, bool), Failure> {
+fn read_some(reader: &mut Reader<'_>) -> Result<(Vec<Entry>, bool), CommandError> {
     let (mut entries, mut bytes) = (Vec::new(), 0);
     while entries.len() < WRITTEN_TOGETHER && bytes < REQUEST_BYTES {
         let Some(entry) = reader.next()? else { return Ok((entries, true)) };
@@ -454,6 +459,6 @@ fn read_some(reader: &mut Reader<'_>) -> Result<(Vec<Entry>, bool), Failure> {
     Ok((entries, false))
 }
 
-pub(super) fn unexpected() -> Failure {
-    Failure::new(Exit::Error, "invalid answer: it does not belong to the request")
+pub(super) fn unexpected() -> CommandError {
+    CommandError::new(Exit::Error, "invalid answer: it does not belong to the request")
 }

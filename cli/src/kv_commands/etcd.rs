@@ -19,7 +19,7 @@ pub use export::export;
 use super::{arguments::Etcd, ask_again, lists::found_in, outcome_of};
 use crate::{
     connection::{Answer, Connection},
-    exit::{Exit, Failure},
+    exit::{CommandError, Exit},
     options::{Format, Global},
     output::{columns, data, line, notice},
     signals,
@@ -79,23 +79,23 @@ enum CopyError {
     /// Something is missing: a compacted revision, or a lease that has ended in Ios only. Another copy finds it.
     Stale,
     /// A server does not answer. Another attempt may help.
-    Unreachable(Failure),
-    Fatal(Failure),
+    Unreachable(CommandError),
+    Fatal(CommandError),
 }
 
 impl From<CallError> for CopyError {
     fn from(error: CallError) -> Self {
         match error.is_compacted() {
             true => CopyError::Stale,
-            false => CopyError::Unreachable(Failure::new(Exit::Unreachable, format!("etcd: {error}"))),
+            false => CopyError::Unreachable(CommandError::new(Exit::Unreachable, format!("etcd: {error}"))),
         }
     }
 }
 
 impl CopyError {
-    fn failure(self) -> Failure {
+    fn failure(self) -> CommandError {
         match self {
-            CopyError::Stale => Failure::new(Exit::NotDone, "etcd forgets its revisions before they are copied"),
+            CopyError::Stale => CommandError::new(Exit::NotDone, "etcd forgets its revisions before they are copied"),
             CopyError::Unreachable(failure) | CopyError::Fatal(failure) => failure,
         }
     }
@@ -127,16 +127,16 @@ pub fn import(
     url: &str,
     etcd: &Etcd,
     replace: bool,
-) -> Result<Exit, Failure> {
+) -> Result<Exit, CommandError> {
     let tls = stream::tls(url, etcd)?;
     let connect = || EtcdClient::connect(url, &tls, global.timeout).map_err(CopyError::from);
     let source = connect().map_err(CopyError::failure)?;
     let (leases, refresh_at, revision) = (BTreeMap::new(), Time::ZERO, Revision(0));
     let mut import = Import { connection, source, leases, refresh_at, revision };
     import.begin(replace).map_err(CopyError::failure)?;
-    let advice = |failure: Failure| {
+    let advice = |failure: CommandError| {
         let why = format!("{failure}; to go on from here, repeat the command with --replace");
-        Failure::new(failure.exit, why)
+        CommandError::new(failure.exit, why)
     };
     let copied = import.copy_with_retries().map_err(|error| advice(error.failure()))?;
     let is_interrupted = interrupt_flag()?;
@@ -170,17 +170,17 @@ pub fn import(
 }
 
 /// A flag that is set by the first signal to end. The second one ends this program at once.
-fn interrupt_flag() -> Result<Arc<AtomicBool>, Failure> {
+fn interrupt_flag() -> Result<Arc<AtomicBool>, CommandError> {
     let is_interrupted = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM].into_iter().filter(|signal| !signals::is_ignored(*signal)) {
         let registered = flag::register_conditional_default(signal, is_interrupted.clone());
         let registered = registered.and_then(|_| flag::register(signal, is_interrupted.clone()));
-        registered.map_err(|error| Failure::system("handle signals", error))?;
+        registered.map_err(|error| CommandError::system("handle signals", error))?;
     }
     Ok(is_interrupted)
 }
 
-fn print(global: &Global, copied: &Copied, import: &Import<'_>) -> Result<(), Failure> {
+fn print(global: &Global, copied: &Copied, import: &Import<'_>) -> Result<(), CommandError> {
     let (Copied { revision, keys, .. }, leases, own) = (copied, import.leases.len(), import.revision);
     match global.output.unwrap_or(Format::Simple) {
         Format::Simple => line(format_args!(
@@ -207,7 +207,7 @@ impl Import<'_> {
             let why = format!(
                 "nothing was written: Ios has {keys} keys; to delete those that etcd does not have, add --replace"
             );
-            return Err(CopyError::Fatal(Failure::new(Exit::NotDone, why)));
+            return Err(CopyError::Fatal(CommandError::new(Exit::NotDone, why)));
         }
         let revision = Revision((self.source.revision()? + REVISION_OFFSET) as u64);
         let raised = self.ask(Access::Write, request(&[Operation::Raise { revision }]))?;
@@ -342,7 +342,7 @@ impl Import<'_> {
                 self.leases.remove(&lease);
                 Err(CopyError::Stale)
             }
-            Ok(Reply::Refused(problem)) => Err(CopyError::Fatal(Failure::new(Exit::NotDone, problem.to_string()))),
+            Ok(Reply::Refused(problem)) => Err(CopyError::Fatal(CommandError::new(Exit::NotDone, problem.to_string()))),
             _ => Ok(()),
         }
     }
@@ -412,7 +412,7 @@ impl Import<'_> {
             }
         }
         let why = "not safe to switch: programs still write to etcd";
-        Err(CopyError::Fatal(Failure::new(Exit::NotDone, why)))
+        Err(CopyError::Fatal(CommandError::new(Exit::NotDone, why)))
     }
 
     /// Compares both stores, repairs differences, and returns `None` if there were any or if etcd has changed.
@@ -450,7 +450,7 @@ fn revision_of(event: &Event) -> i64 {
 }
 
 /// The length of an operation. Fails if Ios does not take its key or value.
-fn check_length(key: &Bytes, state: &KeyState) -> Result<usize, Failure> {
+fn check_length(key: &Bytes, state: &KeyState) -> Result<usize, CommandError> {
     let (limits, value) = (Limits::default(), state.as_ref().map_or(0, |(value, _)| value.len()));
     if key.len() <= limits.key && value <= limits.value {
         return Ok(key.len() + value + OPERATION_BYTES);
@@ -462,5 +462,5 @@ fn check_length(key: &Bytes, state: &KeyState) -> Result<usize, Failure> {
         limits.key,
         limits.value
     );
-    Err(Failure::new(Exit::NotDone, why))
+    Err(CommandError::new(Exit::NotDone, why))
 }

@@ -3,7 +3,7 @@
 use crate::{
     children::{CommandEvent, Deadline, GRACE_MAX, GuardedCommand, Launcher, Policy},
     connection::Connection,
-    exit::{Exit, Failure},
+    exit::{CommandError, Exit},
     options::Global,
     output::notice,
     signals,
@@ -48,7 +48,7 @@ pub struct Runner {
 }
 
 impl Runner {
-    pub fn new(global: &Global, command: &OsStr, connection: &Connection) -> Result<Self, Failure> {
+    pub fn new(global: &Global, command: &OsStr, connection: &Connection) -> Result<Self, CommandError> {
         // The command may well start a service, which has to stay.
         let policy = Policy { grace: GRACE_MAX, allows_daemons: true };
         let launcher = Launcher::new(global, &["sh".into(), "-c".into(), command.into()], policy)?;
@@ -83,7 +83,7 @@ impl Runner {
     }
 
     /// Handles signals and the end of a run, and starts a run that is due. Returns the time until the next one.
-    pub fn proceed(&mut self) -> Result<Option<Span>, Failure> {
+    pub fn proceed(&mut self) -> Result<Option<Span>, CommandError> {
         while let Ok(event) = self.events.try_recv() {
             self.handle(event)?;
         }
@@ -104,7 +104,7 @@ impl Runner {
         Ok(self.due.map(|due| due.since(now)))
     }
 
-    fn handle(&mut self, event: Event) -> Result<(), Failure> {
+    fn handle(&mut self, event: Event) -> Result<(), CommandError> {
         match event {
             Event::Signal(signal) if signals::is_stop(signal) => {
                 self.stopped_by = Some(signal);
@@ -113,7 +113,7 @@ impl Runner {
             Event::Signal(signal) => self.running.iter().for_each(|command| command.signal(signal)),
             Event::Command(CommandEvent::Notice(text)) => notice(text),
             Event::Command(CommandEvent::Survivors(names)) => {
-                return Err(Failure::new(Exit::StillRunning, format!("still running after SIGKILL: {names}")));
+                return Err(CommandError::new(Exit::StillRunning, format!("still running after SIGKILL: {names}")));
             }
             Event::Command(CommandEvent::Ended(ending)) => {
                 self.running = None;

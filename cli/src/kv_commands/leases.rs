@@ -3,7 +3,7 @@
 use super::{arguments::LeaseCommand, outcome_of, text, transactions};
 use crate::{
     connection::{Answer, Connection},
-    exit::{Exit, Failure},
+    exit::{CommandError, Exit},
     options::{Format, Global},
     output::{columns, data, line, notice},
     signals,
@@ -19,7 +19,7 @@ use serde_json::Value;
 /// The pause after a failed refresh. Most failures come when `--timeout` has passed, and the lease may soon end.
 const PAUSE: Span = Span::millis(100);
 
-pub fn run(connection: &mut Connection, global: &Global, command: &LeaseCommand) -> Result<Exit, Failure> {
+pub fn run(connection: &mut Connection, global: &Global, command: &LeaseCommand) -> Result<Exit, CommandError> {
     let (name, lease, operation) = match *command {
         LeaseCommand::Grant { ttl } => ("grant", LeaseId::NONE, Operation::Grant { lease: LeaseId::NONE, ttl }),
         LeaseCommand::Revoke { id } => ("revoke", id, Operation::Revoke { lease: id }),
@@ -37,21 +37,22 @@ pub fn run(connection: &mut Connection, global: &Global, command: &LeaseCommand)
 }
 
 /// Creates a lease for a write that follows.
-pub fn grant(connection: &mut Connection, ttl: Span) -> Result<LeaseId, Failure> {
-    let answer = ask(connection, Operation::Grant { lease: LeaseId::NONE, ttl }).map_err(Failure::of_preparation)?;
+pub fn grant(connection: &mut Connection, ttl: Span) -> Result<LeaseId, CommandError> {
+    let answer =
+        ask(connection, Operation::Grant { lease: LeaseId::NONE, ttl }).map_err(CommandError::of_preparation)?;
     match outcome_of(&answer.reply)? {
         OperationReply::Granted { lease, .. } => Ok(lease),
-        _ => Err(Failure::new(Exit::Error, "invalid answer: it does not belong to the command")),
+        _ => Err(CommandError::new(Exit::Error, "invalid answer: it does not belong to the command")),
     }
 }
 
 /// Sends a request with one operation. A lease that does not exist is an error.
-pub fn ask(connection: &mut Connection, operation: Operation<'_>) -> Result<Answer, Failure> {
+pub fn ask(connection: &mut Connection, operation: Operation<'_>) -> Result<Answer, CommandError> {
     let request = encode(&[operation]).expect("one operation is a request");
     let answer = connection.ask(check(&request).expect("it was encoded here"), request)?;
     match Reply::decode(&answer.reply) {
         Ok(Reply::Refused(problem @ ExecutionError::LeaseNotFound(_))) => {
-            Err(Failure::new(Exit::False, problem.to_string()))
+            Err(CommandError::new(Exit::False, problem.to_string()))
         }
         _ => Ok(answer),
     }
@@ -64,7 +65,7 @@ fn print(
     lease: LeaseId,
     operation: Operation<'_>,
     answer: &Answer,
-) -> Result<(), Failure> {
+) -> Result<(), CommandError> {
     let outcome = outcome_of(&answer.reply)?;
     match global.output.unwrap_or(Format::Simple) {
         Format::Simple => {
@@ -94,15 +95,15 @@ fn print(
 }
 
 /// Refreshes a lease and prints its time to live, which it returns.
-fn refresh(connection: &mut Connection, global: &Global, lease: LeaseId) -> Result<Span, Failure> {
+fn refresh(connection: &mut Connection, global: &Global, lease: LeaseId) -> Result<Span, CommandError> {
     let mut leases = Vec::new();
     lease.encode(&mut leases);
     let answer = ask(connection, Operation::Refresh { leases: List::new(&leases) })?;
     let OperationReply::Refreshed(ttls) = outcome_of(&answer.reply)? else {
-        return Err(Failure::new(Exit::Error, "invalid answer: it does not belong to the command"));
+        return Err(CommandError::new(Exit::Error, "invalid answer: it does not belong to the command"));
     };
     let Some(ttl) = ttls.items().next().filter(|ttl| *ttl > Span::ZERO) else {
-        return Err(Failure::new(Exit::False, ExecutionError::LeaseNotFound(lease).to_string()));
+        return Err(CommandError::new(Exit::False, ExecutionError::LeaseNotFound(lease).to_string()));
     };
     match global.output.unwrap_or(Format::Simple) {
         Format::Simple => line(ttl)?,
@@ -118,7 +119,7 @@ fn refresh(connection: &mut Connection, global: &Global, lease: LeaseId) -> Resu
 }
 
 /// Refreshes a lease until it has ended. Goes on trying while the cluster does not answer.
-fn keep(connection: &mut Connection, global: &Global, lease: LeaseId) -> Result<Exit, Failure> {
+fn keep(connection: &mut Connection, global: &Global, lease: LeaseId) -> Result<Exit, CommandError> {
     signals::stop_service_with(|signal| signals::exit_by(signal))?;
     let mut clock = Clock::default();
     let mut sent = clock.now();
@@ -146,12 +147,12 @@ fn next_refresh(sent: Time, refreshed: Option<Span>, now: Time) -> Time {
 }
 
 /// Prints the ids of all leases.
-pub(super) fn all(connection: &mut Connection) -> Result<Vec<LeaseId>, Failure> {
+pub(super) fn all(connection: &mut Connection) -> Result<Vec<LeaseId>, CommandError> {
     let (mut ids, mut next) = (Vec::new(), Some(LeaseId::NONE));
     while let Some(from) = next {
         let answer = ask(connection, Operation::Leases { from })?;
         let OperationReply::Leases { leases, more } = outcome_of(&answer.reply)? else {
-            return Err(Failure::new(Exit::Error, "invalid answer: not a list"));
+            return Err(CommandError::new(Exit::Error, "invalid answer: not a list"));
         };
         ids.extend(leases.items());
         next = leases.items().last().filter(|_| more).and_then(|last| last.0.checked_add(1)).map(LeaseId);
@@ -159,7 +160,7 @@ pub(super) fn all(connection: &mut Connection) -> Result<Vec<LeaseId>, Failure> 
     Ok(ids)
 }
 
-fn list(connection: &mut Connection, global: &Global) -> Result<Exit, Failure> {
+fn list(connection: &mut Connection, global: &Global) -> Result<Exit, CommandError> {
     let ids: Vec<String> = all(connection)?.iter().map(ToString::to_string).collect();
     match global.output.unwrap_or(Format::Simple) {
         Format::Simple => data(ids.iter().map(|id| format!("{id}\n")).collect::<String>().as_bytes())?,

@@ -5,7 +5,7 @@
 use super::{PAIR, arguments::Selection, has_lost_results, insert_bytes, insert_metadata, outcome_of, pair, text};
 use crate::{
     connection::Connection,
-    exit::{Exit, Failure},
+    exit::{CommandError, Exit},
     options::{Format, Global},
     output::{aligned, data, field, line, notice},
 };
@@ -26,20 +26,20 @@ pub(super) struct Pages {
 
 impl Pages {
     /// Pages of the keys with a prefix, as they were at a revision; `None` is the current one.
-    pub(super) fn new(prefix: &[u8], at: Option<u64>, limit: Option<u32>, part: Part) -> Result<Self, Failure> {
+    pub(super) fn new(prefix: &[u8], at: Option<u64>, limit: Option<u32>, part: Part) -> Result<Self, CommandError> {
         Self::of(Keys::with_prefix(prefix, b"", &mut Vec::new()), at, limit, part)
     }
 
-    fn of(keys: Keys<'_>, at: Option<u64>, limit: Option<u32>, part: Part) -> Result<Self, Failure> {
+    fn of(keys: Keys<'_>, at: Option<u64>, limit: Option<u32>, part: Part) -> Result<Self, CommandError> {
         let revision = Revision(at.unwrap_or(0));
         let range = Range { at: revision, limit: limit.unwrap_or(u32::MAX), part, ..Range::new(keys) };
         let request =
-            encode(&[Operation::Range(range)]).map_err(|error| Failure::new(Exit::Usage, error.to_string()))?;
+            encode(&[Operation::Range(range)]).map_err(|error| CommandError::new(Exit::Usage, error.to_string()))?;
         Ok(Self { next: Some(request), revision })
     }
 
     /// Reads the next page. None after the last one.
-    pub(super) fn next(&mut self, connection: &mut Connection) -> Result<Option<Bytes>, Failure> {
+    pub(super) fn next(&mut self, connection: &mut Connection) -> Result<Option<Bytes>, CommandError> {
         let Some(request) = self.next.take() else { return Ok(None) };
         let answer = connection.ask(Access::Read, request.clone())?;
         if self.revision == Revision::default() {
@@ -50,10 +50,10 @@ impl Pages {
     }
 }
 
-pub(super) fn found_in(reply: &[u8]) -> Result<Found<'_>, Failure> {
+pub(super) fn found_in(reply: &[u8]) -> Result<Found<'_>, CommandError> {
     match outcome_of(reply)? {
         OperationReply::Found(found) | OperationReply::Deleted(found) => Ok(found),
-        _ => Err(Failure::new(Exit::Error, "invalid answer: not a list")),
+        _ => Err(CommandError::new(Exit::Error, "invalid answer: not a list")),
     }
 }
 
@@ -63,10 +63,10 @@ pub fn list(
     global: &Global,
     keys: Keys<'_>,
     &Selection { at, limit, keys_only, values_only }: &Selection,
-) -> Result<Exit, Failure> {
+) -> Result<Exit, CommandError> {
     let format = global.output.unwrap_or(Format::Simple);
     if values_only && format != Format::Simple {
-        return Err(Failure::new(Exit::Usage, "--values-only needs --output simple"));
+        return Err(CommandError::new(Exit::Usage, "--values-only needs --output simple"));
     }
     let mut pages = Pages::of(keys, at, limit, if keys_only { Part::Keys } else { Part::Entries })?;
     let mut listing = Listing { values_only, ..Listing::new(format, keys_only) };
@@ -83,7 +83,12 @@ pub fn list(
     Ok(Exit::Ok)
 }
 
-pub fn count(connection: &mut Connection, global: &Global, prefix: &[u8], at: Option<u64>) -> Result<Exit, Failure> {
+pub fn count(
+    connection: &mut Connection,
+    global: &Global,
+    prefix: &[u8],
+    at: Option<u64>,
+) -> Result<Exit, CommandError> {
     let mut pages = Pages::new(prefix, at, None, Part::Count)?;
     let mut count = 0;
     while let Some(reply) = pages.next(connection)? {
@@ -93,13 +98,13 @@ pub fn count(connection: &mut Connection, global: &Global, prefix: &[u8], at: Op
     Ok(Exit::Ok)
 }
 
-pub fn delete(connection: &mut Connection, global: &Global, prefix: &[u8]) -> Result<Exit, Failure> {
+pub fn delete(connection: &mut Connection, global: &Global, prefix: &[u8]) -> Result<Exit, CommandError> {
     let (mut deleted, mut end) = (0, Vec::new());
     let keys = Keys::with_prefix(prefix, b"", &mut end);
     let revision = delete_keys(connection, keys, &mut deleted).map_err(|failure| match deleted {
         0 => failure,
         // `NotDone` would be wrong: a part of the keys is deleted.
-        _ => Failure::new(
+        _ => CommandError::new(
             if failure.exit == Exit::Unknown { Exit::Unknown } else { Exit::Error },
             format!("{deleted} keys were deleted, then this failed: {failure}"),
         ),
@@ -109,7 +114,11 @@ pub fn delete(connection: &mut Connection, global: &Global, prefix: &[u8]) -> Re
 }
 
 /// Deletes keys with as many requests as it takes, and counts them.
-pub(super) fn delete_keys(connection: &mut Connection, keys: Keys<'_>, deleted: &mut u64) -> Result<Revision, Failure> {
+pub(super) fn delete_keys(
+    connection: &mut Connection,
+    keys: Keys<'_>,
+    deleted: &mut u64,
+) -> Result<Revision, CommandError> {
     let request = encode(&[Operation::Delete { keys, limit: DELETED_TOGETHER, previous: false }]);
     let request = request.expect("one operation is a request");
     loop {
@@ -123,7 +132,7 @@ pub(super) fn delete_keys(connection: &mut Connection, keys: Keys<'_>, deleted: 
 }
 
 /// The number of keys that one request has deleted, and whether there are more.
-pub(super) fn deleted_in(reply: &[u8]) -> Result<(u64, bool), Failure> {
+pub(super) fn deleted_in(reply: &[u8]) -> Result<(u64, bool), CommandError> {
     if has_lost_results(reply) {
         // Only the key from which to go on makes such a reply too long to be kept. So the limit was reached.
         return Ok((DELETED_TOGETHER.into(), true));
@@ -131,7 +140,13 @@ pub(super) fn deleted_in(reply: &[u8]) -> Result<(u64, bool), Failure> {
     found_in(reply).map(|found| (found.count, found.more))
 }
 
-fn print_number(global: &Global, name: &str, prefix: &[u8], number: u64, revision: Revision) -> Result<(), Failure> {
+fn print_number(
+    global: &Global,
+    name: &str,
+    prefix: &[u8],
+    number: u64,
+    revision: Revision,
+) -> Result<(), CommandError> {
     match global.output.unwrap_or(Format::Simple) {
         Format::Simple => line(number),
         Format::Table | Format::Wide => {

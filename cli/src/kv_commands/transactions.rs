@@ -3,7 +3,7 @@
 use super::{insert_bytes, insert_metadata, outcomes_of};
 use crate::{
     connection::Connection,
-    exit::{Exit, Failure},
+    exit::{CommandError, Exit},
     options::{Format, Global},
     output::{columns, data, line},
 };
@@ -11,11 +11,11 @@ use iosdb_core::service::Access;
 use iosdb_store::{List, OperationReply, Pair, text};
 use serde_json::{Map, Value, json};
 
-pub fn run(connection: &mut Connection, global: &Global, typed: &str) -> Result<Exit, Failure> {
+pub fn run(connection: &mut Connection, global: &Global, typed: &str) -> Result<Exit, CommandError> {
     let (access, request) =
-        text::parse_line(typed).map_err(|invalid| Failure::new(Exit::Usage, invalid.to_string()))?;
+        text::parse_line(typed).map_err(|invalid| CommandError::new(Exit::Usage, invalid.to_string()))?;
     if access == Access::Write && global.read.is_some() {
-        return Err(Failure::new(Exit::Usage, "--read applies only to transactions that write nothing"));
+        return Err(CommandError::new(Exit::Usage, "--read applies only to transactions that write nothing"));
     }
     let answer = connection.ask(access, request.clone())?;
     let outcomes = outcomes_of(&answer.reply)?;
@@ -23,14 +23,14 @@ pub fn run(connection: &mut Connection, global: &Global, typed: &str) -> Result<
     if global.output == Some(Format::Json) {
         if iosdb_store::is_truncated(List::new(&request), &outcomes) {
             let why = "the results do not fit into one reply; read fewer keys in one transaction, or add --limit";
-            return Err(Failure::new(Exit::Error, why));
+            return Err(CommandError::new(Exit::Error, why));
         }
         let results: Vec<Value> = outcomes.iter().map(result).collect();
         let object = json!({"operation": "transaction", "revision": answer.revision.0, "results": results});
         return line(object).map(|()| exit);
     }
     let mut text = text::format_reply(&request, &answer.reply)
-        .map_err(|text| Failure::new(Exit::Error, String::from_utf8_lossy(&text)))?;
+        .map_err(|text| CommandError::new(Exit::Error, String::from_utf8_lossy(&text)))?;
     text.push(b'\n');
     if matches!(global.output, Some(Format::Table | Format::Wide)) {
         text = columns(&["RESULT"], &[vec![String::from_utf8_lossy(&text).trim_end().to_owned()]]).into_bytes();

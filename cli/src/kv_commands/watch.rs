@@ -3,7 +3,7 @@
 use super::{arguments::Watch as Arguments, exec::Runner, insert_bytes, insert_metadata, text};
 use crate::{
     connection::{Connection, check_ports, endpoints},
-    exit::{Exit, Failure},
+    exit::{CommandError, Exit},
     options::{Format, Global},
     output::{aligned, data, field, notice},
     signals,
@@ -16,7 +16,7 @@ use serde_json::{Map, Value};
 use std::{ffi::OsStr, os::unix::ffi::OsStrExt};
 
 /// Watches until an error or a signal ends it.
-pub fn run(connection: &mut Connection, global: &Global, arguments: &Arguments) -> Result<Exit, Failure> {
+pub fn run(connection: &mut Connection, global: &Global, arguments: &Arguments) -> Result<Exit, CommandError> {
     let mut end = Vec::new();
     let keys = match (&arguments.key, &arguments.prefix) {
         (Some(key), _) => Keys::One(key.as_bytes()),
@@ -52,7 +52,7 @@ fn run_command(
     keys: Keys<'_>,
     from: Option<Revision>,
     command: &OsStr,
-) -> Result<Exit, Failure> {
+) -> Result<Exit, CommandError> {
     let key = if let Keys::One(key) = keys { key } else { b"" };
     let revision = latest(connection, keys)?;
     let mut runner = Runner::new(global, command, connection)?;
@@ -85,12 +85,12 @@ fn begin(connection: &mut Connection, watch: Watch<'_>, from: Revision) {
 }
 
 /// Waits for encoded events. There are none after the timeout, or if the client's waker was used.
-fn next(connection: &mut Connection, timeout: Option<Span>) -> Result<Result<Bytes, Refusal>, Failure> {
+fn next(connection: &mut Connection, timeout: Option<Span>) -> Result<Result<Bytes, Refusal>, CommandError> {
     let client = &mut connection.client;
     let mut event = client.next_watch_event();
     if event.is_none() {
         let limit = timeout.map(|timeout| client.now() + timeout);
-        client.turn(limit).map_err(|error| Failure::system("wait for events", error))?;
+        client.turn(limit).map_err(|error| CommandError::system("wait for events", error))?;
         event = client.next_watch_event();
     }
     Ok(match event {
@@ -103,7 +103,7 @@ fn next(connection: &mut Connection, timeout: Option<Span>) -> Result<Result<Byt
         None => {
             // A watch waits for ever for its own cluster. A read shows whether that answers at other addresses.
             if connection.client.seems_replaced()
-                && let Err(failure @ Failure { exit: Exit::Unreachable, .. }) = latest(connection, Keys::ALL)
+                && let Err(failure @ CommandError { exit: Exit::Unreachable, .. }) = latest(connection, Keys::ALL)
             {
                 return Err(failure);
             }
@@ -112,18 +112,19 @@ fn next(connection: &mut Connection, timeout: Option<Span>) -> Result<Result<Byt
     })
 }
 
-fn decode(payload: &[u8]) -> Result<Vec<Event<'_>>, Failure> {
+fn decode(payload: &[u8]) -> Result<Vec<Event<'_>>, CommandError> {
     let events = List::<Event<'_>>::new(payload).into_iter().collect::<Option<_>>();
-    events.ok_or_else(|| Failure::new(Exit::Error, "invalid answer: not a list of events"))
+    events.ok_or_else(|| CommandError::new(Exit::Error, "invalid answer: not a list of events"))
 }
 
-fn refused(from: Revision, refusal: &Refusal) -> Failure {
-    Failure::new(Exit::NotDone, format!("cannot watch from revision {from}: {refusal}"))
+fn refused(from: Revision, refusal: &Refusal) -> CommandError {
+    CommandError::new(Exit::NotDone, format!("cannot watch from revision {from}: {refusal}"))
 }
 
 /// The current revision. A watch that starts after it misses no later change.
-fn latest(connection: &mut Connection, keys: Keys<'_>) -> Result<Revision, Failure> {
-    let request = encode(&[Operation::get(keys.first())]).map_err(|bad| Failure::new(Exit::Usage, bad.to_string()))?;
+fn latest(connection: &mut Connection, keys: Keys<'_>) -> Result<Revision, CommandError> {
+    let request =
+        encode(&[Operation::get(keys.first())]).map_err(|bad| CommandError::new(Exit::Usage, bad.to_string()))?;
     Ok(connection.ask(Access::Read, request)?.revision)
 }
 

@@ -13,7 +13,7 @@ mod silence;
 use crate::{
     cluster::{edit, in_force},
     config::{ClusterFile, Replace},
-    exit::{Exit, Failure},
+    exit::{CommandError, Exit},
     member::describe,
     members::{ask_all, leader, statuses},
     options::{Global, Serve},
@@ -39,16 +39,16 @@ use std::{
 const PAUSE: Span = Span::millis(500);
 
 /// Refuses `--init` with `replace = "auto"`, whether or not the directory is empty now.
-pub fn check_options(serve: &Serve, file: &ClusterFile, command: &ServeCommand<'_>) -> Result<(), Failure> {
+pub fn check_options(serve: &Serve, file: &ClusterFile, command: &ServeCommand<'_>) -> Result<(), CommandError> {
     if !serve.init || file.replace != Replace::Auto {
         return Ok(());
     }
     let why = format!(
         "--init cannot be used with replace = \"auto\": an empty data directory would mean both a new cluster and a \
-         lost disk. Remove --init. To found a new cluster, run this once: {}",
+         lost disk. Remove --init. To bootstrap a new cluster, run this once: {}",
         command.init_text()
     );
-    Err(Failure::new(Exit::Usage, why))
+    Err(CommandError::new(Exit::Usage, why))
 }
 
 /// For `replace = "auto"`: waits while the data directory is empty and there is no cluster to join. Returns the client
@@ -57,8 +57,9 @@ pub fn await_cluster(
     global: &Global,
     config: &ServerConfig,
     command: &ServeCommand<'_>,
-) -> Result<Option<String>, Failure> {
-    let is_blank = || Directory::is_blank(&config.data).map_err(|error| Failure::server(ServerError::Directory(error)));
+) -> Result<Option<String>, CommandError> {
+    let is_blank =
+        || Directory::is_blank(&config.data).map_err(|error| CommandError::server(ServerError::Directory(error)));
     let wait = || {
         let mut progress = Progress::default();
         while is_blank()? {
@@ -73,7 +74,7 @@ pub fn await_cluster(
                 progress.tell(format!(
                     "this member waits: its data directory is empty, and no other member leads a cluster that it could \
                      join. If the disks of a quorum are lost, see `ios recover --help` and `ios restore --help`. Only \
-                     to found a new cluster, run: {}",
+                     to bootstrap a new cluster, run: {}",
                     command.init_text()
                 ));
             }
@@ -81,7 +82,7 @@ pub fn await_cluster(
         }
         Ok(None)
     };
-    if is_blank()? { iosdb_server::answer_probes_during(config, wait).map_err(Failure::server)? } else { Ok(None) }
+    if is_blank()? { iosdb_server::answer_probes_during(config, wait).map_err(CommandError::server)? } else { Ok(None) }
 }
 
 /// A disk that has joined and has not voted yet.
@@ -105,7 +106,7 @@ enum Wait {
 }
 
 impl NewDisk {
-    /// `None` if the directory has founded its cluster, or has had its vote.
+    /// `None` if the directory has bootstrapped its cluster, or has had its vote.
     pub fn of(global: &Global, serve: &Serve, file: &ClusterFile, id: NodeId, data: &Path) -> Option<Self> {
         let wait = match file.replace {
             _ if serve.replace => Wait::Log,
@@ -124,7 +125,7 @@ impl NewDisk {
             // A member that is busy or stops does not answer. The next turn asks again.
             let Ok(own) = ask_status(self.address.as_str(), self.global.timeout) else { continue };
             match own.role {
-                Role::Opening | Role::Founding | Role::Stopping => continue,
+                Role::Opening | Role::Bootstrapping | Role::Stopping => continue,
                 Role::Learner => {}
                 _ => break,
             }

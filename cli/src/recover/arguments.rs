@@ -22,7 +22,7 @@ pub enum Recover {
         #[arg(required = true)]
         data: Vec<PathBuf>,
     },
-    /// Write the state of the cluster to a file, with which `ios restore` founds a new cluster
+    /// Write the state of the cluster to a file, with which `ios restore` bootstraps a new cluster
     ///
     /// If acknowledged writes may be missing, the command says so, writes nothing, and prints how to go on.
     #[command(before_help = "Examples:\n  ios recover build /var/lib/ios --to recovered.ios --config ios.toml\n  \

@@ -11,7 +11,7 @@ pub mod arguments;
 use crate::{
     backup::{file, target::Target},
     connection,
-    exit::{Exit, Failure},
+    exit::{CommandError, Exit},
     members::{self, leader_of},
     options::{Format, Global},
     output::{columns, line, notice},
@@ -32,7 +32,7 @@ use iosdb_store::{
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 
-pub fn run(global: &Global, command: &Recover) -> Result<Exit, Failure> {
+pub fn run(global: &Global, command: &Recover) -> Result<Exit, CommandError> {
     match command {
         Recover::Seal { data } => seal(global, data),
         Recover::Show { data } if is_json(global) => line(Disks::read(global, data)?.json()).map(|()| Exit::Ok),
@@ -47,12 +47,12 @@ fn is_json(global: &Global) -> bool {
 
 // ---- Sealing.
 
-fn seal(global: &Global, path: &Path) -> Result<Exit, Failure> {
+fn seal(global: &Global, path: &Path) -> Result<Exit, CommandError> {
     let identity = identity_in(&mut open(path)?).map_err(|error| unreadable(path, error))?;
     let node = identity.node;
-    let Some((cluster, _)) = identity.founded else {
+    let Some((cluster, _)) = identity.bootstrapped else {
         let message = format!("{node} has never been part of a running cluster, so its disk holds nothing");
-        return Err(Failure::new(Exit::Usage, message));
+        return Err(CommandError::new(Exit::Usage, message));
     };
     check_listed(global, &identity)?;
     if let Some(leader) = leader_of(&members::ask_all(global)?, cluster) {
@@ -60,9 +60,9 @@ fn seal(global: &Global, path: &Path) -> Result<Exit, Failure> {
             "nothing was sealed: {} leads this cluster, so a quorum runs. Start {node} again; `ios doctor` tells how",
             leader.name()
         );
-        return Err(Failure::new(Exit::NotDone, message));
+        return Err(CommandError::new(Exit::NotDone, message));
     }
-    write_for_owner(path, || iosdb_server::seal(path)).map_err(Failure::server)?;
+    write_for_owner(path, || iosdb_server::seal(path)).map_err(CommandError::server)?;
     match is_json(global) {
         true => line(json!({ "id": node.0, "sealed": true }))?,
         false => line(format_args!("{node} is sealed: it never votes again"))?,
@@ -73,7 +73,7 @@ fn seal(global: &Global, path: &Path) -> Result<Exit, Failure> {
 }
 
 /// Checks that the configuration file lists the members that a disk knows. Otherwise they could run unnoticed.
-fn check_listed(global: &Global, identity: &Identity) -> Result<(), Failure> {
+fn check_listed(global: &Global, identity: &Identity) -> Result<(), CommandError> {
     let Some(entered) = identity.entered.as_ref().filter(|_| global.endpoints.is_empty()) else { return Ok(()) };
     let file = connection::file(global)?;
     let unlisted: NodeSet = entered.draft.members.iter().copied().filter(|id| file.member(*id).is_none()).collect();
@@ -86,15 +86,15 @@ fn check_listed(global: &Global, identity: &Identity) -> Result<(), Failure> {
         identity.node,
         names(unlisted)
     );
-    Err(Failure::new(Exit::Usage, message))
+    Err(CommandError::new(Exit::Usage, message))
 }
 
-fn open(path: &Path) -> Result<Directory, Failure> {
-    Directory::open_to_read(path).map_err(|error| Failure::server(ServerError::Directory(error)))
+fn open(path: &Path) -> Result<Directory, CommandError> {
+    Directory::open_to_read(path).map_err(|error| CommandError::server(ServerError::Directory(error)))
 }
 
-fn unreadable(path: &Path, error: JournalError) -> Failure {
-    Failure::new(Exit::Disk, format!("{}: {error}", path.display()))
+fn unreadable(path: &Path, error: JournalError) -> CommandError {
+    CommandError::new(Exit::Disk, format!("{}: {error}", path.display()))
 }
 
 /// The command that builds the file, with absolute paths where they can be printed.
@@ -125,7 +125,7 @@ struct Disks {
 }
 
 impl Disks {
-    fn read(global: &Global, paths: &[PathBuf]) -> Result<Self, Failure> {
+    fn read(global: &Global, paths: &[PathBuf]) -> Result<Self, CommandError> {
         let config = connection::file(global)?;
         let mut recovery = Recovery::default();
         let (mut rows, mut objects, mut nodes, mut last_written) = (Vec::new(), Vec::new(), Vec::new(), None);
@@ -134,7 +134,7 @@ impl Disks {
             let genesis = directory.genesis(&config.configuration);
             let remains = Remains::read(&genesis, &config.options, empty_store(&config), &mut directory);
             let remains = remains.map_err(|error| {
-                let mut failure = Failure::server(ServerError::Open { data: path.clone(), error });
+                let mut failure = CommandError::server(ServerError::Open { data: path.clone(), error });
                 if global.config.is_none() {
                     failure.message += ". Name the configuration file of the cluster with --config";
                 }
@@ -149,7 +149,7 @@ impl Disks {
             }));
             nodes.push(remains.identity.node);
             last_written = last_written.max(written);
-            recovery.add(remains).map_err(|error| Failure::new(Exit::Usage, error.to_string()))?;
+            recovery.add(remains).map_err(|error| CommandError::new(Exit::Usage, error.to_string()))?;
         }
         while recovery.execute_next().is_some() {}
         let (missing, is_whole) = (recovery.missing(), recovery.is_whole());
@@ -203,7 +203,7 @@ fn names(nodes: NodeSet) -> String {
 
 // ---- Building.
 
-fn build(global: &Global, arguments: &Build) -> Result<Exit, Failure> {
+fn build(global: &Global, arguments: &Build) -> Result<Exit, CommandError> {
     let Build { data: paths, to, accept_loss, dead } = arguments;
     let target = Target::of(to)?;
     let mut disks = Disks::read(global, paths)?;
@@ -227,7 +227,7 @@ fn build(global: &Global, arguments: &Build) -> Result<Exit, Failure> {
     }
     let (mut state, history) = disks.recovery.finish().map_err(|error| {
         let command = format!("{} recover seal DIRECTORY", program());
-        Failure::new(Exit::NotDone, format!("nothing was written: {error}. To seal it: {command}"))
+        CommandError::new(Exit::NotDone, format!("nothing was written: {error}. To seal it: {command}"))
     })?;
     let Head { revision, index, .. } = file::write(&target, (disks.cluster, disks.first), &mut state, &history)?;
     report["file"] = json!({ "path": to.display().to_string(), "revision": revision.0, "index": index.0 });
@@ -247,18 +247,18 @@ fn build(global: &Global, arguments: &Build) -> Result<Exit, Failure> {
 }
 
 /// Nothing is written before the operator has named every member whose disk is lost.
-fn may_lose(global: &Global, Build { data, to, .. }: &Build, missing: NodeSet) -> Failure {
+fn may_lose(global: &Global, Build { data, to, .. }: &Build, missing: NodeSet) -> CommandError {
     let dead = if missing.is_empty() { String::new() } else { format!(" --dead {}", names(missing)) };
     let message = format!(
         "nothing was written. If the missing disks are lost for good, go on without them. Should one of these members \
          come back, there are two clusters:\n  {} --accept-loss{dead}",
         build_command(global, data, to)
     );
-    Failure::new(Exit::NotDone, message)
+    CommandError::new(Exit::NotDone, message)
 }
 
 /// Refuses to go on while a member of the old cluster may still run.
-fn check_dead(global: &Global, cluster: ClusterId) -> Result<(), Failure> {
+fn check_dead(global: &Global, cluster: ClusterId) -> Result<(), CommandError> {
     for member in members::ask_all(global)? {
         let is_of_cluster = member.status().is_some_and(|status| status.cluster == Some(cluster));
         // A member that hangs accepts connections.
@@ -269,7 +269,7 @@ fn check_dead(global: &Global, cluster: ClusterId) -> Result<(), Failure> {
                 member.node.map_or("a process".to_owned(), |node| node.to_string()),
                 member.endpoint
             );
-            return Err(Failure::new(Exit::NotDone, message));
+            return Err(CommandError::new(Exit::NotDone, message));
         }
     }
     Ok(())

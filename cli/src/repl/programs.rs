@@ -6,7 +6,7 @@ use super::completion::subcommands;
 use crate::{
     arguments::{Arguments, Command, spellings},
     children,
-    exit::{Exit, Failure},
+    exit::{CommandError, Exit},
     kv_commands::arguments::{KvCommand, LeaseCommand},
     options::Global,
     signals,
@@ -108,11 +108,11 @@ pub struct Interrupts {
 
 impl Interrupts {
     /// Handles Ctrl-C from now on. Call it once: removing a handler does not restore the default action.
-    pub fn handle() -> Result<Self, Failure> {
+    pub fn handle() -> Result<Self, CommandError> {
         let are_deadly = Arc::new(AtomicBool::new(true));
         if !signals::is_ignored(SIGINT) {
             signal_hook::flag::register_conditional_default(SIGINT, are_deadly.clone())
-                .map_err(|error| Failure::system("handle signals", error))?;
+                .map_err(|error| CommandError::system("handle signals", error))?;
         }
         Ok(Self { are_deadly })
     }
@@ -120,8 +120,8 @@ impl Interrupts {
 
 impl Program {
     /// Runs it for the cluster of the interactive client, unless its own options name another one.
-    pub fn run(&self, global: &Global, interrupts: &Interrupts) -> Result<Exit, Failure> {
-        let failure = |error| Failure::system("run the command", error);
+    pub fn run(&self, global: &Global, interrupts: &Interrupts) -> Result<Exit, CommandError> {
+        let failure = |error| CommandError::system("run the command", error);
         let mut command = children::program::tied_to_parent(children::program::own_path()?.as_os_str(), Signal::TERM)?;
         command.args(self.inherited(global)).args(&self.words).stdin(Stdio::null());
         interrupts.are_deadly.store(false, Ordering::Release);

@@ -108,7 +108,7 @@ fn member_is_not_added_with_an_unreachable_address() {
     cluster.edit_config(|text| text.replace(&listens, &wrong));
     cluster.start_new_disk(new, &["--listen-client", &listens]);
     eventually("the disk has joined", || cluster.log(new).contains("joined the cluster"));
-    assert!(!cluster.log(new).contains("is founded"), "{}", cluster.log(new));
+    assert!(!cluster.log(new).contains("is bootstrapped"), "{}", cluster.log(new));
     let mut add = cluster.command(&["member", "add", "2", "--timeout", "15s"]);
     check_refusal(&mut add, 4, &[&wrong, "nothing listens there"]);
 }

@@ -1,4 +1,4 @@
-//! `replace = "auto"`: a member with an empty directory takes the place of its lost disk by itself, and never founds a
+//! `replace = "auto"`: a member with an empty directory takes the place of its lost disk by itself, and never bootstraps a
 //! cluster.
 
 use crate::{
@@ -97,13 +97,13 @@ fn members_without_any_data_wait_until_each_is_formatted() {
         fs::remove_dir_all(cluster.data(id)).unwrap();
         cluster.start_member(id);
     }
-    (0..3).for_each(|id| await_log(&cluster, id, "Only to found a new cluster"));
+    (0..3).for_each(|id| await_log(&cluster, id, "Only to bootstrap a new cluster"));
     for id in 0..3 {
         let http = cluster.http_address(id);
         assert_eq!((get(http, "/livez").0, get(http, "/readyz").0), (200, 503));
         assert!(!cluster.data(id).exists());
         let log = cluster.log(id);
-        let init = log.split_once("Only to found a new cluster, run: ").unwrap().1.split('"').next().unwrap();
+        let init = log.split_once("Only to bootstrap a new cluster, run: ").unwrap().1.split('"').next().unwrap();
         assert!(shell(init).wait_for_success(), "{init}");
     }
     cluster.ios(&["put", "a", "1"]);

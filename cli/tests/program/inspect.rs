@@ -74,7 +74,7 @@ fn a_corrupt_record_is_reported_until_a_peer_has_repaired_it() {
 #[test]
 fn a_damaged_genesis_is_reported_until_it_is_copied_from_another_member() {
     let mut cluster = Cluster::start(3, "");
-    // The cluster is founded once all members run.
+    // The cluster is bootstrapped once all members run.
     cluster.ios(&["put", "A", "first"]);
     let data = cluster.data(0);
     stop(&mut cluster, 0);

@@ -210,7 +210,7 @@ fn member_without_a_configuration_warns_that_it_bootstraps_alone() {
         assert_eq!(member.stop(Signal::TERM).0, Some(0));
         fs::read_to_string(&log).unwrap()
     };
-    let printed = "this member founds a new cluster of one";
+    let printed = "this member bootstraps a new cluster of one";
     let first = serve();
     assert!(first.contains(printed) && first.contains("ios serve --id N --config FILE --data DIR"), "{first}");
     assert!(!serve().contains(printed), "the second start finds the cluster");

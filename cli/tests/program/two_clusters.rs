@@ -80,7 +80,7 @@ fn work(addresses: &[String], done: &AtomicU32, enough: &AtomicBool) {
 #[test]
 fn no_client_mixes_two_clusters() {
     let (mut ours, foreign) = ours_and_foreign();
-    let founded = foreign.status(0).unwrap();
+    let bootstrapped = foreign.status(0).unwrap();
     let (done, enough) = (AtomicU32::new(0), AtomicBool::new(false));
     let addresses = ours.client_addresses();
     std::thread::scope(|scope| {
@@ -112,7 +112,11 @@ fn no_client_mixes_two_clusters() {
     });
     println!("{} operations of one client, {RUNS} runs of `ios put` and `ios get`", done.load(Ordering::Acquire));
     let now = foreign.status(0).unwrap();
-    assert_eq!((now.revision, now.last, now.sessions), (founded.revision, founded.last, 0), "the foreign one was used");
+    assert_eq!(
+        (now.revision, now.last, now.sessions),
+        (bootstrapped.revision, bootstrapped.last, 0),
+        "the foreign one was used"
+    );
 }
 
 #[test]

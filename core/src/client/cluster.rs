@@ -60,8 +60,8 @@ enum Response {
     Unasked,
     /// It could not be reached, or did not answer in time.
     Silent,
-    /// Its cluster is not founded yet.
-    Unfounded,
+    /// Its cluster is not bootstrapped yet.
+    NotBootstrapped,
     Member {
         node: NodeId,
         cluster: ClusterFacts,
@@ -121,7 +121,7 @@ impl ClusterChoice {
         }
     }
 
-    /// Records that a member has answered at this address. `cluster` is `None` if its cluster is not founded yet.
+    /// Records that a member has answered at this address. `cluster` is `None` if its cluster is not bootstrapped yet.
     pub fn hear(
         &mut self,
         address: &str,
@@ -136,7 +136,7 @@ impl ClusterChoice {
                 }
             }
             (Some(_), _) => _ = self.others.remove(address),
-            (None, None) => self.note(address, Response::Unfounded),
+            (None, None) => self.note(address, Response::NotBootstrapped),
             (None, Some(cluster)) => {
                 let is_listed =
                     |position: &usize| members.values().any(|listed| *listed == self.given[*position].address);
@@ -238,8 +238,8 @@ impl ClusterChoice {
                  start the members that do not answer"
             ));
         }
-        let waits = self.given.iter().any(|given| matches!(given.response, Response::Unfounded));
-        waits.then(|| format!("the cluster is not founded yet, which takes all of its members: {responses}"))
+        let waits = self.given.iter().any(|given| matches!(given.response, Response::NotBootstrapped));
+        waits.then(|| format!("the cluster is not bootstrapped yet, which takes all of its members: {responses}"))
     }
 }
 
@@ -249,7 +249,7 @@ impl Given {
         match &self.response {
             Response::Unasked => format!("{address} was not asked in time"),
             Response::Silent => format!("{address} does not answer"),
-            Response::Unfounded => format!("{address} belongs to no cluster yet"),
+            Response::NotBootstrapped => format!("{address} belongs to no cluster yet"),
             Response::Member { cluster: ClusterFacts { id, members, .. }, .. } => {
                 let plural = if *members == 1 { "" } else { "s" };
                 format!("{address} belongs to cluster {id}, which has {members} member{plural}")

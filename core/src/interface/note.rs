@@ -30,8 +30,8 @@ pub enum Note {
         /// The first index that the epoch decides.
         first: Index,
     },
-    /// The cluster is founded: the disks of all first members are known.
-    Founded { cluster: ClusterId },
+    /// The cluster is bootstrapped: the disks of all first members are known.
+    Bootstrapped { cluster: ClusterId },
     /// A peer's `Hello` was accepted.
     Verified { peer: NodeId, incarnation: Incarnation },
     /// A link was refused.

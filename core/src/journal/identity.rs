@@ -65,8 +65,10 @@ impl Stored {
 /// The operation that creates the identity file of a new directory. If its cluster begins with the state of a backup,
 /// that is in `snapshot`, which must be durable.
 pub(super) fn create(identity: Identity, snapshot: Option<SnapshotSeal>) -> DiskAction {
-    let slot =
-        block::encode(MAGIC, &Stored { counter: 1, identity, newest: 0, oldest: 1, snapshot, level: level::FIRST });
+    let slot = block::encode(
+        MAGIC,
+        &Stored { counter: 1, identity, newest: 0, oldest: 1, snapshot, level: level::FIRST_LEVEL },
+    );
     DiskAction::Create { file: FileId::Identity, size: FILE_BYTES, head: Bytes::from(slot.repeat(SLOTS)) }
 }
 

@@ -102,7 +102,7 @@ mod block;
 mod error;
 mod facts;
 mod fold;
-mod founding;
+mod bootstrap;
 mod identity;
 mod image;
 mod options;
@@ -116,9 +116,9 @@ mod tests;
 mod writer;
 
 pub use crate::message::SnapshotSeal;
+pub use bootstrap::Bootstrapping;
 pub use error::JournalError;
 pub use facts::{Extent, Fact, Witness, contents, extents, facts};
-pub use founding::Founding;
 pub use identity::{damaged_slots, identity_of, is_unfinished};
 pub use options::{JournalOptions, Persistence, Seal};
 pub use record::Record;
@@ -131,7 +131,7 @@ use crate::{
     configuration::{Configuration, ConfigurationDraft},
     ids::{ClusterId, DiskNonce, Incarnation, Index, NodeId, OpId, View},
     interface::{DiskAction, DiskError, DiskResult, Fault, FileId, Note, Output, ReadDisk},
-    message::{Founded, Unknown},
+    message::{Bootstrapped, Unknown},
     time::{Span, Time},
 };
 use alloc::{boxed::Box, vec::Vec};
@@ -174,8 +174,8 @@ pub struct Identity {
     /// Hash of the configuration for which the directory was formatted, and of the backup from which it was restored,
     /// if it was.
     pub genesis: u64,
-    /// The cluster's id and the disk nonces of its first members, in their order. Set when the cluster is founded.
-    pub founded: Option<(ClusterId, Vec<DiskNonce>)>,
+    /// The cluster's id and the disk nonces of its first members, in their order. Set when the cluster is bootstrapped.
+    pub bootstrapped: Option<(ClusterId, Vec<DiskNonce>)>,
     /// The stretch of the log on which this disk votes, once its epoch is a later one than the first. The epoch is that
     /// of `promised`.
     pub entered: Option<Box<Entered>>,
@@ -184,7 +184,7 @@ pub struct Identity {
 impl Identity {
     /// Whether the disk was formatted for the first configuration with this hash.
     pub fn has_genesis(&self, hash: u64) -> bool {
-        self.genesis == hash || founding::is_restored(self.genesis, hash, self.nonce)
+        self.genesis == hash || bootstrap::is_restored(self.genesis, hash, self.nonce)
     }
 }
 
@@ -195,7 +195,7 @@ pub struct Entered {
     pub first: Index,
     /// The configuration of the epoch.
     pub draft: ConfigurationDraft,
-    /// The disk that votes for each member, in their order. Empty while these are the disks that founded the cluster.
+    /// The disk that votes for each member, in their order. Empty while these are the disks that bootstrapped the cluster.
     pub disks: Vec<DiskNonce>,
     /// Whether this disk had a vote in an earlier epoch, and has none now.
     pub is_removed: bool,
@@ -241,16 +241,16 @@ pub fn format(node: NodeId, nonce: DiskNonce, configuration: &Configuration) -> 
 }
 
 /// Like [`format`], for a disk that joins a running cluster. It votes once a change of the configuration names it.
-/// `random` must be random. Returns `None` if the cluster was founded with another configuration.
+/// `random` must be random. Returns `None` if the cluster was bootstrapped with another configuration.
 pub fn format_to_join(
     node: NodeId,
     random: u128,
     configuration: &Configuration,
-    Founded { cluster, disks, genesis }: Founded,
+    Bootstrapped { cluster, disks, genesis }: Bootstrapped,
 ) -> Option<Vec<DiskAction>> {
     let is_plain = genesis == configuration.genesis_hash();
-    let nonce = if is_plain { DiskNonce(random) } else { founding::join(*disks.first()?, random) };
-    let fits = is_plain || founding::is_restored(genesis, configuration.genesis_hash(), nonce);
+    let nonce = if is_plain { DiskNonce(random) } else { bootstrap::join(*disks.first()?, random) };
+    let fits = is_plain || bootstrap::is_restored(genesis, configuration.genesis_hash(), nonce);
     fits.then(|| blank(node, nonce, genesis, Some((cluster, disks))))
 }
 
@@ -258,10 +258,10 @@ fn blank(
     node: NodeId,
     nonce: DiskNonce,
     genesis: u64,
-    founded: Option<(ClusterId, Vec<DiskNonce>)>,
+    bootstrapped: Option<(ClusterId, Vec<DiskNonce>)>,
 ) -> Vec<DiskAction> {
     let (incarnation, promised) = (Incarnation(0), View::ZERO);
-    let identity = Identity { node, nonce, incarnation, promised, genesis, founded, entered: None };
+    let identity = Identity { node, nonce, incarnation, promised, genesis, bootstrapped, entered: None };
     Vec::from([identity::create(identity, None)])
 }
 
@@ -466,9 +466,9 @@ impl Journal {
         Ticket { records: 0, identity: self.identity.changed() }
     }
 
-    /// Records the founding of the cluster.
+    /// Records the bootstrap of the cluster.
     pub fn found(&mut self, cluster: ClusterId, nonces: Vec<DiskNonce>) {
-        self.identity.stored.identity.founded = Some((cluster, nonces));
+        self.identity.stored.identity.bootstrapped = Some((cluster, nonces));
         self.identity.changed();
     }
 

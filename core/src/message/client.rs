@@ -245,7 +245,7 @@ pub enum ClientResponse<P = Bytes> {
         tag: u64,
         /// The node that responds.
         node: NodeId,
-        /// Its cluster; `None` until that is founded.
+        /// Its cluster; `None` until that is bootstrapped.
         cluster: Option<ClusterFacts>,
         /// The client address of each member, as far as this node knows. Only drivers interpret them. See
         /// [`is_address`](super::is_address).

@@ -12,7 +12,7 @@ mod snapshot;
 pub use crate::{
     address::{ADDRESS_MAX, check_address, is_address, is_wildcard},
     ids::RequestKey,
-    membership::{Founded, InForce},
+    membership::{Bootstrapped, InForce},
 };
 pub use client::{
     ANNOUNCEMENT, Admin, Body, ClientRequest, ClientResponse, ClusterFacts, DurableSnapshot, ReadMode, Refusal,

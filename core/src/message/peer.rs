@@ -318,7 +318,7 @@ impl PeerMessage {
     /// The highest [level] of the batches in it.
     pub fn level(&self) -> u32 {
         let highest =
-            |batches: &mut dyn Iterator<Item = &Batch>| batches.map(Batch::level).max().unwrap_or(level::FIRST);
+            |batches: &mut dyn Iterator<Item = &Batch>| batches.map(Batch::level).max().unwrap_or(level::FIRST_LEVEL);
         match self {
             PeerMessage::Accept { batch, .. } | PeerMessage::Delegate { batch, .. } => batch.level(),
             PeerMessage::Entries { entries, .. } | PeerMessage::Batches { batches: entries } => {
@@ -327,7 +327,7 @@ impl PeerMessage {
             PeerMessage::Promise(promise) => {
                 highest(&mut promise.entries.iter().filter_map(|entry| Some(&entry.accepted.as_ref()?.1)))
             }
-            _ => level::FIRST,
+            _ => level::FIRST_LEVEL,
         }
     }
 
@@ -422,8 +422,8 @@ pub struct Hello {
     pub nonce: DiskNonce,
     pub incarnation: Incarnation,
     /// The cluster id, and the disk nonces of its first members in their order, once they are durable at the sender.
-    pub founded: Option<(ClusterId, Vec<DiskNonce>)>,
-    /// Whether the sender knows that the founding is durable at every first member.
+    pub bootstrapped: Option<(ClusterId, Vec<DiskNonce>)>,
+    /// Whether the sender knows that the bootstrap is durable at every first member.
     pub complete: bool,
     pub genesis: u64,
     /// Whether the sender waits for the receiver's `Hello`.

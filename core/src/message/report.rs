@@ -14,7 +14,7 @@ pub enum Role {
     /// It makes its new incarnation durable.
     Opening,
     /// It waits for the other first members of a new cluster.
-    Founding,
+    Bootstrapping,
     /// It follows the log without a vote.
     Learner,
     Follower,
@@ -30,14 +30,14 @@ pub enum Role {
 impl Role {
     pub const ALL: [Role; 9] = {
         use Role::*;
-        [Opening, Founding, Learner, Follower, PreCandidate, Candidate, Recovering, Leader, Stopping]
+        [Opening, Bootstrapping, Learner, Follower, PreCandidate, Candidate, Recovering, Leader, Stopping]
     };
 
     /// The name that operators see.
     pub fn name(self) -> &'static str {
         match self {
             Role::Opening => "opening",
-            Role::Founding => "founding",
+            Role::Bootstrapping => "bootstrapping",
             Role::Learner => "learner",
             Role::Follower => "follower",
             Role::PreCandidate => "pre-candidate",
@@ -61,7 +61,7 @@ pub struct Status {
     pub node: NodeId,
     /// The number of its current run.
     pub incarnation: Incarnation,
-    /// The cluster's id, once it is founded.
+    /// The cluster's id, once it is bootstrapped.
     pub cluster: Option<ClusterId>,
     pub role: Role,
     /// The highest view that it has promised.

@@ -206,7 +206,7 @@ impl<S: Service> Node<S> {
         let (mut journal, mut recovered) =
             Journal::open_with(config.node, genesis, config.options.journal.clone(), disk, &mut restore)
                 .map_err(OpenError::Journal)?;
-        if recovered.identity.founded.is_none() && !config.configuration.members().contains(&config.node) {
+        if recovered.identity.bootstrapped.is_none() && !config.configuration.members().contains(&config.node) {
             return Err(OpenError::NotAMember(config.node));
         }
         if journal.level() > config.options.level {

@@ -204,8 +204,8 @@ impl<S: Service> Node<S> {
 
     /// Evaluates a read on the current state. Returns the length of the result in bytes.
     fn answer_read(&mut self, out: &mut Vec<Output>, Read { connection, tag, caller, payload, at }: &Read) -> usize {
-        if let Err(objection) = self.machine.service().authorize_read(caller.borrowed(), payload) {
-            let response = ClientResponse::Refused { request: RequestKey::Tag(*tag), refusal: objection.into() };
+        if let Err(error) = self.machine.service().authorize_read(caller.borrowed(), payload) {
+            let response = ClientResponse::Refused { request: RequestKey::Tag(*tag), refusal: error.into() };
             out.push(Output::Reply { connection: *connection, response });
             return 0;
         }

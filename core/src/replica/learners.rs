@@ -116,7 +116,7 @@ impl Replica {
             level: self.log.history().level(),
             voters: voters.collect(),
             learners: learners.collect(),
-            founded: self.links.founded(),
+            bootstrapped: self.links.bootstrapped(),
             genesis: genesis.draft().clone(),
         }
     }

@@ -1,23 +1,23 @@
-//! The handshake of every link (`Hello`), and the founding of the cluster.
+//! The handshake of every link (`Hello`), and the bootstrap of the cluster.
 //!
 //! A disk is identified by its nonce, not by the node id written on it. An emptied or replaced directory with a known
 //! id has forgotten its promises and must not vote (H12). So every link starts with `Hello`, and all other messages are
 //! ignored until the peer's disk and incarnation are known to be right.
 //!
-//! # Founding
-//! The cluster id is a hash of the first configuration and of the disk nonces of all first members. Founding takes two
+//! # Bootstrapping
+//! The cluster id is a hash of the first configuration and of the disk nonces of all first members. Bootstrapping takes two
 //! steps, so that two sets of disks can never start under the same ids:
 //! 1. A member that knows the nonce of every member, or receives the complete list, makes cluster id and list durable.
-//! 2. A member is complete, and starts the protocol, once it has heard from *every* member that the same founding is
+//! 2. A member is complete, and starts the protocol, once it has heard from *every* member that the same bootstrap is
 //!    durable there, or has heard from one complete member.
 //!
-//! A founded disk never joins another cluster. Completeness needs no record of its own: a promise above [`View::ZERO`]
+//! A bootstrapped disk never joins another cluster. Completeness needs no record of its own: a promise above [`View::ZERO`]
 //! was made by a complete node, and a node without one has not voted yet.
 //!
 //! # Disks without a vote
-//! In each epoch one disk votes for each member: at first the one that took part in the founding, later the one that a
+//! In each epoch one disk votes for each member: at first the one that took part in the bootstrap, later the one that a
 //! change names. A disk of the same cluster without a vote is a *learner*: a new one that has joined, with the id of a
-//! lost disk or with any other, or one that was removed. A new one knows the founding, which an emptied directory does
+//! lost disk or with any other, or one that was removed. A new one knows the bootstrap, which an emptied directory does
 //! not. It follows the log and hands it out ([`super::learners`]). A link belongs to the disk that said `Hello` on it
 //! last, and its votes count only if that disk votes.
 //!
@@ -43,7 +43,7 @@ use crate::{
     interface::{Fault, Ignored, Note},
     journal::Identity,
     level,
-    message::{Founded, Hello, Launch, LinkRefusal, PeerMessage, Standing},
+    message::{Bootstrapped, Hello, Launch, LinkRefusal, PeerMessage, Standing},
     options::NodeConfig,
     time::Time,
 };
@@ -52,7 +52,7 @@ use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
 /// Maximum number of disks remembered for each member, besides the one that votes.
 const SEEN_MAX: usize = 4;
 
-/// What this replica knows of its peers' disks and of the founding.
+/// What this replica knows of its peers' disks and of the bootstrap.
 #[derive(Clone, Debug)]
 pub(super) struct Links {
     me: NodeId,
@@ -61,11 +61,11 @@ pub(super) struct Links {
     level: u32,
     genesis: u64,
     /// Cluster id and disk nonces, once handed to the journal.
-    founding: Option<(ClusterId, Vec<DiskNonce>)>,
-    /// Whether `founding` is durable here.
-    founded: bool,
+    bootstrap: Option<(ClusterId, Vec<DiskNonce>)>,
+    /// Whether `bootstrap` is durable here.
+    bootstrapped: bool,
     complete: bool,
-    /// Members that reported the founding durable.
+    /// Members that reported the bootstrap durable.
     agreed: NodeSet,
     /// Whether this disk votes for its member in the present epoch.
     votes: bool,
@@ -120,9 +120,9 @@ impl Links {
             nonce: identity.nonce,
             level: config.options.level,
             genesis: identity.genesis,
-            founded: identity.founded.is_some(),
-            founding: identity.founded.clone(),
-            complete: identity.founded.is_some() && identity.promised > View::ZERO,
+            bootstrapped: identity.bootstrapped.is_some(),
+            bootstrap: identity.bootstrapped.clone(),
+            complete: identity.bootstrapped.is_some() && identity.promised > View::ZERO,
             agreed: NodeSet::EMPTY,
             votes: true,
             verified: NodeSet::EMPTY,
@@ -131,8 +131,8 @@ impl Links {
             members,
             peers: Vec::new(),
         };
-        match &identity.founded {
-            Some((_, founders)) if stretch.disks.is_empty() => links.enter(members, founders),
+        match &identity.bootstrapped {
+            Some((_, initial_disks)) if stretch.disks.is_empty() => links.enter(members, initial_disks),
             Some(_) => links.enter(members, &stretch.disks),
             None => links.peer_mut(config.node).voter = Some(identity.nonce),
         }
@@ -248,10 +248,10 @@ impl Links {
 
     /// A valid `Hello` has arrived. Returns whether the link has just become that disk's.
     fn meet(&mut self, from: NodeId, hello: &Hello, now: Time) -> bool {
-        let (is_up, is_founding) = (self.up.contains(from), self.founding.is_none());
+        let (is_up, is_bootstrapping) = (self.up.contains(from), self.bootstrap.is_none());
         let peer = self.peer_mut(from);
         peer.level = Some(hello.levels.1);
-        if is_founding {
+        if is_bootstrapping {
             peer.voter = Some(hello.nonce);
         }
         peer.seen.insert(hello.nonce, hello.incarnation);
@@ -286,25 +286,25 @@ impl Links {
 
     /// Whether this is a disk of the cluster that does not vote for the member.
     fn is_learner(&self, from: NodeId, hello: &Hello) -> bool {
-        let joined = self.founding.is_some() && hello.founded.is_some();
+        let joined = self.bootstrap.is_some() && hello.bootstrapped.is_some();
         joined && self.peer(from).voter != Some(hello.nonce)
     }
 
-    // ---- The founding.
+    // ---- The bootstrap.
 
-    /// Whether the founding is durable at every first member.
+    /// Whether the bootstrap is durable at every first member.
     pub(super) fn complete(&self) -> bool {
         self.complete
     }
 
     pub(super) fn cluster(&self) -> Option<ClusterId> {
-        self.founding.as_ref().filter(|_| self.founded).map(|(cluster, _)| *cluster)
+        self.bootstrap.as_ref().filter(|_| self.bootstrapped).map(|(cluster, _)| *cluster)
     }
 
-    /// The founding, once it is durable here.
-    pub(super) fn founded(&self) -> Option<Founded> {
-        let (cluster, disks) = self.founding.clone().filter(|_| self.founded)?;
-        Some(Founded { cluster, disks, genesis: self.genesis })
+    /// The bootstrap, once it is durable here.
+    pub(super) fn bootstrapped(&self) -> Option<Bootstrapped> {
+        let (cluster, disks) = self.bootstrap.clone().filter(|_| self.bootstrapped)?;
+        Some(Bootstrapped { cluster, disks, genesis: self.genesis })
     }
 
     // ---- Peers.
@@ -341,22 +341,27 @@ impl Links {
     ///
     /// `rules` are the level of the cluster, the present epoch, and the time since which the disk that
     /// votes for the member must have been gone for another one to take its place.
-    fn objection(&self, from: NodeId, hello: &Hello, (least, epoch, gone): (u32, Epoch, Time)) -> Option<LinkRefusal> {
+    fn link_refusal(
+        &self,
+        from: NodeId,
+        hello: &Hello,
+        (least, epoch, gone): (u32, Epoch, Time),
+    ) -> Option<LinkRefusal> {
         let peer = self.peer(from);
         if hello.levels.0 > self.level || hello.levels.1 < least {
             Some(LinkRefusal::Version)
         } else if hello.genesis != self.genesis {
             Some(LinkRefusal::Genesis)
-        } else if hello.node != from || !self.members.contains(from) && hello.founded.is_none() {
+        } else if hello.node != from || !self.members.contains(from) && hello.bootstrapped.is_none() {
             Some(LinkRefusal::Stranger)
-        } else if matches!((&self.founding, &hello.founded), (Some(ours), Some(theirs)) if ours != theirs) {
+        } else if matches!((&self.bootstrap, &hello.bootstrapped), (Some(ours), Some(theirs)) if ours != theirs) {
             Some(LinkRefusal::Cluster)
         } else if peer.seen.get(&hello.nonce).is_some_and(|known| hello.incarnation < *known) {
             Some(LinkRefusal::Incarnation)
         } else if self.is_learner(from, hello) {
             let is_taken = self.verified.contains(from) || peer.left.is_some_and(|left| left > gone);
             is_taken.then_some(LinkRefusal::Taken(epoch))
-        } else if self.founding.is_some() && peer.voter != Some(hello.nonce) {
+        } else if self.bootstrap.is_some() && peer.voter != Some(hello.nonce) {
             Some(LinkRefusal::Disk)
         } else {
             None
@@ -368,7 +373,7 @@ impl Replica {
     /// Starts the protocol: the journal has made this incarnation durable.
     pub fn start(&mut self, turn: &mut Turn) {
         self.found(turn, None);
-        self.complete_founding(turn, false);
+        self.complete_bootstrap(turn, false);
         self.say_hello(turn, self.links.up, true);
         self.await_leader(turn);
     }
@@ -413,11 +418,11 @@ impl Replica {
 
     fn say_hello(&mut self, turn: &mut Turn, to: NodeSet, answer: bool) {
         let hello = Hello {
-            levels: (level::FIRST, self.links.level),
+            levels: (level::FIRST_LEVEL, self.links.level),
             node: self.me,
             nonce: self.links.nonce,
             incarnation: self.incarnation,
-            founded: self.links.founding.clone().filter(|_| self.links.founded),
+            bootstrapped: self.links.bootstrap.clone().filter(|_| self.links.bootstrapped),
             complete: self.links.complete,
             genesis: self.links.genesis,
             answer,
@@ -427,20 +432,20 @@ impl Replica {
 
     pub(super) fn hello(&mut self, turn: &mut Turn, from: NodeId, hello: Hello) {
         let rules = (self.log.history().level(), self.epoch(), turn.now - self.options.heartbeat);
-        if let Some(why) = self.links.objection(from, &hello, rules) {
+        if let Some(why) = self.links.link_refusal(from, &hello, rules) {
             turn.note(Note::RefusedLink { peer: from, why });
             let (nonce, incarnation) = (hello.nonce, hello.incarnation);
             return turn.send(NodeSet::only(from), PeerMessage::Refused { nonce, incarnation, why });
         }
-        if self.links.founding.is_none() && !self.members().contains(from) {
-            // Only the first members take part in the founding. A learner repeats its `Hello`.
+        if self.links.bootstrap.is_none() && !self.members().contains(from) {
+            // Only the first members take part in the bootstrap. A learner repeats its `Hello`.
             return turn.ignore(Ignored::NotRunning);
         }
-        if let Some((_, nonces)) = &hello.founded
-            && self.links.founding.is_none()
+        if let Some((_, nonces)) = &hello.bootstrapped
+            && self.links.bootstrap.is_none()
             && nonces.get(self.links.members.rank(self.me)) != Some(&self.links.nonce)
         {
-            // The cluster was founded with another disk under this node's id.
+            // The cluster was bootstrapped with another disk under this node's id.
             return self.fence(Fault::Refused { by: from, why: LinkRefusal::Disk });
         }
         let is_learner = self.links.is_learner(from, &hello);
@@ -449,14 +454,14 @@ impl Replica {
             turn.note(Note::Verified { peer: from, incarnation: hello.incarnation });
         }
         if is_learner {
-            // It has not taken part in the founding.
-        } else if hello.founded.is_some() {
-            self.found(turn, hello.founded.clone());
+            // It has not taken part in the bootstrap.
+        } else if hello.bootstrapped.is_some() {
+            self.found(turn, hello.bootstrapped.clone());
             self.links.agreed.insert(from);
         } else {
             self.found(turn, None);
         }
-        self.complete_founding(turn, hello.complete);
+        self.complete_bootstrap(turn, hello.complete);
         if hello.answer {
             self.say_hello(turn, NodeSet::only(from), false);
         }
@@ -474,9 +479,9 @@ impl Replica {
         self.links.peer_mut(from).launch = Some(launch);
     }
 
-    /// Step 1 of founding: every nonce is known, or a founded member has sent the list.
+    /// Step 1 of bootstrap: every nonce is known, or a bootstrapped member has sent the list.
     fn found(&mut self, turn: &mut Turn, told: Option<(ClusterId, Vec<DiskNonce>)>) {
-        if self.links.founding.is_some() {
+        if self.links.bootstrap.is_some() {
             return;
         }
         let heard = Some(self.links.disks()).filter(|disks| !disks.is_empty());
@@ -491,28 +496,28 @@ impl Replica {
             return turn.ignore(Ignored::Stranger);
         }
         self.links.enter(self.members(), &nonces);
-        self.links.founding = Some((cluster, nonces.clone()));
+        self.links.bootstrap = Some((cluster, nonces.clone()));
         turn.journal.found(cluster, nonces);
-        self.withheld.push(turn.journal, || Effect::Founded);
+        self.withheld.push(turn.journal, || Effect::Bootstrapped);
     }
 
-    pub(super) fn founding_durable(&mut self, turn: &mut Turn) {
-        self.links.founded = true;
+    pub(super) fn bootstrap_durable(&mut self, turn: &mut Turn) {
+        self.links.bootstrapped = true;
         self.links.agreed.insert(self.me);
-        self.complete_founding(turn, false);
+        self.complete_bootstrap(turn, false);
         self.say_hello(turn, self.links.up, true);
     }
 
-    /// Step 2 of founding.
-    fn complete_founding(&mut self, turn: &mut Turn, told: bool) {
-        if self.links.complete || !self.links.founded {
+    /// Step 2 of bootstrap.
+    fn complete_bootstrap(&mut self, turn: &mut Turn, told: bool) {
+        if self.links.complete || !self.links.bootstrapped {
             return;
         }
         self.links.agreed.insert(self.me);
         if told || self.links.votes && self.links.agreed == self.members() {
             self.links.complete = true;
-            let cluster = self.links.cluster().expect("founded");
-            turn.note(Note::Founded { cluster });
+            let cluster = self.links.cluster().expect("bootstrapped");
+            turn.note(Note::Bootstrapped { cluster });
             self.await_leader(turn);
             self.say_hello(turn, self.links.up, false);
         }
@@ -530,14 +535,14 @@ impl Replica {
             return turn.ignore(Ignored::OtherIncarnation);
         }
         // A member of the same cluster knows this id with another disk or a later incarnation, so this node must not
-        // vote. A stranger cannot stop a node that has founded. Before the founding, any refusal means a wrong setting.
+        // vote. A stranger cannot stop a node that has bootstrapped. Before the bootstrap, any refusal means a wrong setting.
         let is_outdated = match why {
             LinkRefusal::Incarnation => true,
-            // If this disk knows the founding by now, the refusal answers a `Hello` from before that.
-            LinkRefusal::Disk => !self.links.founded,
+            // If this disk knows the bootstrap by now, the refusal answers a `Hello` from before that.
+            LinkRefusal::Disk => !self.links.bootstrapped,
             // The sender may not have heard yet that this disk has replaced the other one.
             LinkRefusal::Taken(epoch) => !self.links.votes || epoch > self.epoch(),
-            _ => self.links.founding.is_none(),
+            _ => self.links.bootstrap.is_none(),
         };
         if is_outdated {
             self.fence(Fault::Refused { by, why });

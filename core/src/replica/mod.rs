@@ -182,7 +182,7 @@ enum Role {
 
 impl Replica {
     /// Builds a replica from the journal's recovered state. `history` is that of the recovered snapshot. The replica
-    /// votes on `stretch`, and sends only `Hello` until the cluster is founded.
+    /// votes on `stretch`, and sends only `Hello` until the cluster is bootstrapped.
     pub fn new(
         config: &NodeConfig,
         recovered: Recovered,
@@ -339,13 +339,13 @@ impl Replica {
     }
 
     fn reason_to_ignore(&self, from: NodeId, message: &PeerMessage) -> Option<Ignored> {
-        // Members send each other how they were started even before the cluster is founded.
+        // Members send each other how they were started even before the cluster is bootstrapped.
         if !self.is_running() && !matches!(message, PeerMessage::Launched(_)) {
             Some(Ignored::NotRunning)
         } else if !self.links.is_known(from) {
             Some(Ignored::Unverified)
         } else {
-            let is_too_new = self.options.level < level::NEWEST && message.level() > self.options.level;
+            let is_too_new = self.options.level < level::NEWEST_LEVEL && message.level() > self.options.level;
             let is_out_of_range = message.latest_view().round_within() > View::ROUND_MAX;
             (is_out_of_range || is_too_new).then_some(Ignored::OutOfRange)
         }
@@ -376,7 +376,7 @@ impl Replica {
                     }
                 }
                 Effect::Candidacy { view } => self.candidacy_durable(turn, view),
-                Effect::Founded => self.founding_durable(turn),
+                Effect::Bootstrapped => self.bootstrap_durable(turn),
                 Effect::EpochEnded => self.enter_epoch(turn),
                 Effect::EpochEntered => self.epoch_entered(turn),
             }
@@ -443,7 +443,7 @@ impl Replica {
         self.incarnation
     }
 
-    /// The cluster's id, once the founding is durable here.
+    /// The cluster's id, once the bootstrap is durable here.
     pub fn cluster(&self) -> Option<ClusterId> {
         self.links.cluster()
     }
@@ -500,7 +500,7 @@ impl Replica {
     /// The role as shown in the node's status.
     pub fn role(&self) -> message::Role {
         match &self.role {
-            _ if !self.is_running() => message::Role::Founding,
+            _ if !self.is_running() => message::Role::Bootstrapping,
             _ if !self.links.votes() => message::Role::Learner,
             Role::Follower => message::Role::Follower,
             Role::PreCandidate(_) => message::Role::PreCandidate,

@@ -71,8 +71,8 @@ pub enum Effect {
     },
     /// Ask peers for promises of this node's own view.
     Candidacy { view: View },
-    /// The founding of the cluster is durable on this disk.
-    Founded,
+    /// The bootstrap of the cluster is durable on this disk.
+    Bootstrapped,
     /// Everything that the epoch has decided is durable on this disk, and recorded as committed.
     EpochEnded,
     /// The next epoch is durable on this disk.

@@ -64,7 +64,7 @@ pub enum Access {
 
 /// The reason why a service refuses a request before it is proposed.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Objection {
+pub enum RequestError {
     /// The request is malformed, or writes where only reads are allowed.
     Invalid(String),
     /// The request, or a part of it, is over a size limit.
@@ -80,13 +80,13 @@ pub enum Objection {
     Alarm(AlarmKind),
 }
 
-impl From<Objection> for Refusal {
-    fn from(objection: Objection) -> Refusal {
-        match objection {
-            Objection::Invalid(why) => Refusal::Invalid(why),
-            Objection::TooLarge { limit, actual } => Refusal::TooLarge { limit, actual },
-            Objection::Full { limit } => Refusal::Full { limit },
-            Objection::Alarm(kind) => Refusal::Alarm(kind),
+impl From<RequestError> for Refusal {
+    fn from(error: RequestError) -> Refusal {
+        match error {
+            RequestError::Invalid(why) => Refusal::Invalid(why),
+            RequestError::TooLarge { limit, actual } => Refusal::TooLarge { limit, actual },
+            RequestError::Full { limit } => Refusal::Full { limit },
+            RequestError::Alarm(kind) => Refusal::Alarm(kind),
         }
     }
 }
@@ -173,16 +173,16 @@ pub trait Service {
 
     /// Checks a request before it is proposed or evaluated: it must be well-formed and within the limits, and for
     /// [`Access::Read`] it must not write, whatever the client claims.
-    fn check(&self, access: Access, request: &[u8]) -> Result<(), Objection>;
+    fn check(&self, access: Access, request: &[u8]) -> Result<(), RequestError>;
 
     /// Whether `caller` may have the result of a read. Called on the state that answers it, right before
     /// [`Service::query`].
-    fn authorize_read(&self, _caller: CallerRef<'_>, _request: &[u8]) -> Result<(), Objection> {
+    fn authorize_read(&self, _caller: CallerRef<'_>, _request: &[u8]) -> Result<(), RequestError> {
         Ok(())
     }
 
     /// Whether `caller` may have the events of a watch. Called before each response, so a watch ends with the right.
-    fn authorize_watch(&self, _caller: CallerRef<'_>, _watch: &[u8]) -> Result<(), Objection> {
+    fn authorize_watch(&self, _caller: CallerRef<'_>, _watch: &[u8]) -> Result<(), RequestError> {
         Ok(())
     }
 
@@ -192,8 +192,8 @@ pub trait Service {
     }
 
     /// The keys of a watch, or the reason why it is refused. A service without events refuses all.
-    fn watched_keys(&self, _watch: &[u8]) -> Result<KeyRange, Objection> {
-        Err(Objection::Invalid("this service has nothing to watch".to_string()))
+    fn watched_keys(&self, _watch: &[u8]) -> Result<KeyRange, RequestError> {
+        Err(RequestError::Invalid("this service has nothing to watch".to_string()))
     }
 
     /// Whether a watch stays at a member that is cut off, because its client cannot go to another one.
@@ -281,7 +281,7 @@ impl Service for () {
 
     fn query(&self, _request: &[u8], _reply: &mut Vec<u8>) {}
 
-    fn check(&self, _access: Access, _request: &[u8]) -> Result<(), Objection> {
+    fn check(&self, _access: Access, _request: &[u8]) -> Result<(), RequestError> {
         Ok(())
     }
 

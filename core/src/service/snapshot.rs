@@ -81,7 +81,7 @@ impl Head {
 
 /// The epoch of a configuration, its level, the disks that vote under it, and their addresses.
 type Details = (Epoch, u32, Vec<DiskNonce>, Vec<Addresses>);
-const GENESIS: Details = (Epoch::ZERO, level::FIRST, Vec::new(), Vec::new());
+const GENESIS: Details = (Epoch::ZERO, level::FIRST_LEVEL, Vec::new(), Vec::new());
 
 /// Produces the snapshot of a [`Machine`]. The machine itself remembers which keys are already in the snapshot, so each
 /// call must pass the same machine.

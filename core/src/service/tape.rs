@@ -1,6 +1,6 @@
 //! A small service for tests.
 
-use super::{Access, Applied, Captured, Objection, Service};
+use super::{Access, Applied, Captured, RequestError, Service};
 use crate::ids::Revision;
 use alloc::vec::Vec;
 use xxhash_rust::xxh3::xxh3_64;
@@ -31,7 +31,7 @@ impl Service for Tape {
         reply.extend_from_slice(&self.0.len().to_le_bytes());
     }
 
-    fn check(&self, _: Access, _: &[u8]) -> Result<(), Objection> {
+    fn check(&self, _: Access, _: &[u8]) -> Result<(), RequestError> {
         Ok(())
     }
 

@@ -66,18 +66,18 @@ pub(super) fn peer_messages() -> Vec<PeerMessage> {
         node: NodeId(63),
         nonce,
         incarnation,
-        founded: Some((ClusterId(u128::MAX), vec![nonce, DiskNonce(1)])),
+        bootstrapped: Some((ClusterId(u128::MAX), vec![nonce, DiskNonce(1)])),
         complete: true,
         genesis: u64::MAX,
         answer: true,
     };
-    let founding = Hello { founded: None, complete: false, answer: false, ..hello.clone() };
+    let bootstrap = Hello { bootstrapped: None, complete: false, answer: false, ..hello.clone() };
     let (ask, commit_index) = ((incarnation, 77), Index(4));
     let accept =
         |batch| PeerMessage::Accept { view: VIEW, index: Index(5), batch, commit_index, coordinator: NodeId(2) };
     let first = vec![
         PeerMessage::Hello(Box::new(hello)),
-        PeerMessage::Hello(Box::new(founding)),
+        PeerMessage::Hello(Box::new(bootstrap)),
         PeerMessage::Refused { nonce, incarnation, why: LinkRefusal::Disk },
         PeerMessage::PreVote { view: VIEW },
         PeerMessage::PreVoteReply { view: VIEW, missing_leader: true, promised: View::ZERO },
@@ -228,7 +228,7 @@ fn roster() -> Roster {
         level: 2,
         voters: [(NodeId(0), disk(8, None))].into(),
         learners: [(NodeId(5), disk(4, Some(Index(9))))].into(),
-        founded: Some(Founded { cluster: ClusterId(7), disks: vec![DiskNonce(6)], genesis: 5 }),
+        bootstrapped: Some(Bootstrapped { cluster: ClusterId(7), disks: vec![DiskNonce(6)], genesis: 5 }),
         genesis: ConfigurationDraft::default(),
     }
 }

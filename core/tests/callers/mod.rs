@@ -9,7 +9,7 @@ use iosdb_core::{
     message::{Body, ClientRequest, ClientResponse, ReadMode, Refusal},
     options::{Options, Participant},
     ram_cluster::RamCluster,
-    service::{Access, Applied, Captured, KeyRange, Objection, Service},
+    service::{Access, Applied, Captured, KeyRange, RequestError, Service},
     time::Span,
     wire::{Encoder, decode_frame},
 };
@@ -22,13 +22,13 @@ impl Service for Recorder {
     fn apply(&mut self, at: &Applied, _: &[u8], _: &mut Vec<u8>) {
         self.0.push(at.caller.to_string());
     }
-    fn authorize_read(&self, caller: CallerRef<'_>, _: &[u8]) -> Result<(), Objection> {
-        caller.user().map(drop).ok_or_else(|| Objection::Invalid(format!("{caller} has no user")))
+    fn authorize_read(&self, caller: CallerRef<'_>, _: &[u8]) -> Result<(), RequestError> {
+        caller.user().map(drop).ok_or_else(|| RequestError::Invalid(format!("{caller} has no user")))
     }
-    fn authorize_watch(&self, caller: CallerRef<'_>, watch: &[u8]) -> Result<(), Objection> {
+    fn authorize_watch(&self, caller: CallerRef<'_>, watch: &[u8]) -> Result<(), RequestError> {
         self.authorize_read(caller, watch)
     }
-    fn watched_keys(&self, _: &[u8]) -> Result<KeyRange, Objection> {
+    fn watched_keys(&self, _: &[u8]) -> Result<KeyRange, RequestError> {
         Ok(KeyRange { first: Vec::new(), end: None })
     }
     fn revision(&self) -> Revision {
@@ -36,7 +36,7 @@ impl Service for Recorder {
     }
     fn abridge(&self, _: &[u8], _: &mut Vec<u8>) {}
     fn query(&self, _: &[u8], _: &mut Vec<u8>) {}
-    fn check(&self, _: Access, _: &[u8]) -> Result<(), Objection> {
+    fn check(&self, _: Access, _: &[u8]) -> Result<(), RequestError> {
         Ok(())
     }
     fn fingerprint(&self) -> u64 {

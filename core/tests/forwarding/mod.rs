@@ -9,7 +9,7 @@ use iosdb_core::{
     message::{Body, ClientRequest, ClientResponse, PeerMessage, Refusal},
     options::{Options, Participant},
     ram_cluster::{Envelope, Step, StepObserver},
-    service::{Access, Applied, Captured, Objection, Service, session::BATCH_REPLY_BYTES_MAX},
+    service::{Access, Applied, Captured, RequestError, Service, session::BATCH_REPLY_BYTES_MAX},
     time::Span,
 };
 
@@ -26,7 +26,7 @@ impl Service for Long {
     }
     fn abridge(&self, _: &[u8], _: &mut Vec<u8>) {}
     fn query(&self, _: &[u8], _: &mut Vec<u8>) {}
-    fn check(&self, _: Access, _: &[u8]) -> Result<(), Objection> {
+    fn check(&self, _: Access, _: &[u8]) -> Result<(), RequestError> {
         Ok(())
     }
     fn fingerprint(&self) -> u64 {

@@ -8,7 +8,7 @@ use iosdb_core::{
     ids::{ConnectionId, DiskNonce, NodeId, NodeSet, SessionId},
     interface::{DiskError, DiskResult, Input, Output},
     journal,
-    message::{Body, ClientRequest, ClientResponse, Founded, PeerMessage, RequestKey},
+    message::{Body, Bootstrapped, ClientRequest, ClientResponse, PeerMessage, RequestKey},
     options::{JournalOptions, Options, Seal, Thrifty},
     quorum::QuorumSpec,
     ram_cluster::{Envelope, RamMember, Step, StepObserver},
@@ -158,9 +158,11 @@ impl Cluster {
     }
 
     /// Formats an empty directory, to join a running cluster if there is one.
-    pub fn format(&mut self, id: NodeId, nonce: u128, founded: Option<Founded>) {
-        let actions = match founded {
-            Some(founded) => journal::format_to_join(id, nonce, &self.configuration, founded).expect("of this cluster"),
+    pub fn format(&mut self, id: NodeId, nonce: u128, bootstrapped: Option<Bootstrapped>) {
+        let actions = match bootstrapped {
+            Some(bootstrapped) => {
+                journal::format_to_join(id, nonce, &self.configuration, bootstrapped).expect("of this cluster")
+            }
             None => journal::format(id, DiskNonce(nonce), &self.configuration),
         };
         self.replace_disk(id, actions);

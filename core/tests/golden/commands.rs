@@ -1,7 +1,7 @@
 //! The commands of the script language.
 //!
 //! ```text
-//! cluster nodes=3 quorum=majority window=4 ...   opens, connects and founds a cluster without output;
+//! cluster nodes=3 quorum=majority window=4 ...   opens, connects and bootstraps a cluster without output;
 //!                                                with hello=manual it only formats the disks, and with client=local
 //!                                                the client is in the node's own process
 //! quietly COMMAND                                runs a command without output
@@ -234,8 +234,8 @@ fn replace(cluster: &mut Cluster, name: &str, id: NodeId) -> Result<(), String> 
     }
     if name != "put-back" {
         let others = cluster.ids().iter().filter_map(|id| cluster.node(id).ok());
-        let founded = others.filter_map(|node| node.roster().founded).next().filter(|_| name == "replace");
-        cluster.format(id, u128::from(id.0) + 101, founded);
+        let bootstrapped = others.filter_map(|node| node.roster().bootstrapped).next().filter(|_| name == "replace");
+        cluster.format(id, u128::from(id.0) + 101, bootstrapped);
         return Ok(());
     }
     let copied = cluster.member(id)?.disk.put_back();

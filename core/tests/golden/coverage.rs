@@ -13,7 +13,7 @@ macro_rules! names {
 }
 
 names!(NOTES, Note {
-    Opened { .. }, Founded { .. }, Verified { .. }, RefusedLink { .. }, Ignored(..), PreVoteStarted { .. },
+    Opened { .. }, Bootstrapped { .. }, Verified { .. }, RefusedLink { .. }, Ignored(..), PreVoteStarted { .. },
     Candidate { .. }, Leading { .. }, WindowOpened { .. }, SteppedDown { .. }, Promised { .. }, Proposed { .. },
     Accepted { .. }, Chosen { .. }, Committed { .. }, Applied { .. }, Executed { .. }, Repeated { .. }, Expired { .. },
     ReadNoted { .. }, Repaired { .. }, Whole {}, Fetching { .. }, Retransmitted { .. },

@@ -14,7 +14,7 @@ pub struct Ledger {
     /// The text of each request, by its encoding.
     lines: BTreeMap<Vec<u8>, String>,
     names: BTreeMap<Digest, String>,
-    /// The cluster's id. It is a hash of the founding data, which scripts should not depend on.
+    /// The cluster's id. It is a hash of the bootstrap data, which scripts should not depend on.
     cluster: Option<ClusterId>,
     proposed: BTreeMap<(View, Index), Digest>,
     chosen: BTreeMap<Index, (Digest, NodeId)>,
@@ -31,7 +31,7 @@ impl Ledger {
         let Output::Send { message, .. } = output else { return };
         match message {
             PeerMessage::Hello(hello) => {
-                self.cluster = hello.founded.as_ref().map(|(cluster, _)| *cluster).or(self.cluster)
+                self.cluster = hello.bootstrapped.as_ref().map(|(cluster, _)| *cluster).or(self.cluster)
             }
             PeerMessage::Accept { batch, .. }
             | PeerMessage::Delegate { batch, .. }

@@ -14,7 +14,7 @@ pub(super) struct Check {
 pub(super) fn readiness(report: &Report) -> [Check; 6] {
     let Status { role, leader, node, reachable, .. } = &report.status;
     // A learner has no vote. If it were ready, a rolling restart would stop another member, and lose the quorum.
-    let runs = !matches!(role, Role::Opening | Role::Founding | Role::Learner | Role::Stopping);
+    let runs = !matches!(role, Role::Opening | Role::Bootstrapping | Role::Learner | Role::Stopping);
     let hears = leader.is_none_or(|leader| leader == *node || reachable.contains(&leader));
     let recovers = *leader == Some(*node) && *role == Role::Recovering;
     let check = |name, holds: bool, why: String| Check { name, failed: (!holds).then_some(why) };

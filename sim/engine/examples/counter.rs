@@ -20,7 +20,7 @@ impl Service for Counter {
     fn query(&self, _: &[u8], reply: &mut Vec<u8>) {
         reply.extend(format!("total {}, largest {}", self.total, self.largest).bytes());
     }
-    fn check(&self, _: Access, _: &[u8]) -> Result<(), Objection> {
+    fn check(&self, _: Access, _: &[u8]) -> Result<(), RequestError> {
         Ok(())
     }
     fn abridge(&self, reply: &[u8], brief: &mut Vec<u8>) {

@@ -20,7 +20,7 @@ use iosdb::{
         workload::{Length, Workload},
     },
     connection::{self, Connection, client_options, resolve},
-    exit::{Exit, Failure},
+    exit::{CommandError, Exit},
     options::{Format, Global},
     output::{data, line},
 };
@@ -82,7 +82,7 @@ pub struct BenchAbuse {
 }
 
 /// Runs the benchmark. The exit code is [`Exit::Unhealthy`] if a limit was exceeded.
-pub fn abuse(global: &Global, bench: &BenchAbuse) -> Result<Exit, Failure> {
+pub fn abuse(global: &Global, bench: &BenchAbuse) -> Result<Exit, CommandError> {
     let is_local = local::is_wanted(global);
     let size = ClientCounts {
         idle: bench.idle as usize,
@@ -97,7 +97,7 @@ pub fn abuse(global: &Global, bench: &BenchAbuse) -> Result<Exit, Failure> {
              the hard limit (ulimit -Hn)",
             size.all()
         );
-        return Err(Failure::new(Exit::Usage, message));
+        return Err(CommandError::new(Exit::Usage, message));
     }
     if !is_local {
         let endpoints = connection::endpoints(global)?;
@@ -119,8 +119,8 @@ fn on_cluster(
     size: ClientCounts,
     endpoints: &[String],
     etcd: &[String],
-    mut check: impl FnMut() -> Result<(), Failure>,
-) -> Result<Exit, Failure> {
+    mut check: impl FnMut() -> Result<(), CommandError>,
+) -> Result<Exit, CommandError> {
     let global = Global { endpoints: endpoints.to_vec(), ..global.clone() };
     write_large(&global).or_else(|failure| check().and(Err(failure)))?;
     let client = leader(endpoints)?;
@@ -135,7 +135,7 @@ fn on_cluster(
         let without = load::run(&plan, &servers, None, &mut |_, _| {})?;
         baseline.get_or_insert_with(|| memory::take_baseline(&servers.pids));
         let abusive = AbusiveClients::connect(targets, size)
-            .map_err(|error| Failure::system("connect the abusive clients", error))?;
+            .map_err(|error| CommandError::system("connect the abusive clients", error))?;
         let with = load::run(&plan, &servers, None, &mut |_, _| {});
         observed.push(abusive.disconnect());
         check()?;
@@ -144,14 +144,14 @@ fn on_cluster(
     let growth = baseline.map(|baseline| baseline.growth()).unwrap_or_default();
     let report = AbuseReport { size, turns, observed, growth, at_most: bench.at_most };
     report.print(&global)?;
-    match report.objections() {
-        objections if objections.is_empty() => Ok(Exit::Ok),
-        objections => Err(Failure::new(Exit::Unhealthy, objections.join("; "))),
+    match report.violations() {
+        violations if violations.is_empty() => Ok(Exit::Ok),
+        violations => Err(CommandError::new(Exit::Unhealthy, violations.join("; "))),
     }
 }
 
 /// Waits for a leader and writes the large value that `deaf` connections request.
-fn write_large(global: &Global) -> Result<(), Failure> {
+fn write_large(global: &Global) -> Result<(), CommandError> {
     let put = encode(&[Operation::put(LARGE_KEY, &vec![b'x'; LARGE])]).expect("it is within the limits");
     let mut connection =
         Connection::open(&Global { timeout: global.timeout.max(BOOTSTRAP_TIMEOUT), ..global.clone() })?;
@@ -160,17 +160,17 @@ fn write_large(global: &Global) -> Result<(), Failure> {
     Ok(())
 }
 
-fn leader(endpoints: &[String]) -> Result<SocketAddr, Failure> {
+fn leader(endpoints: &[String]) -> Result<SocketAddr, CommandError> {
     let addresses: Vec<SocketAddr> = endpoints.iter().map(|text| resolve(text)).collect::<Result<_, _>>()?;
     let cluster = find_cluster(endpoints, STATUS_TIMEOUT.times(endpoints.len() as u64));
-    let cluster = cluster.map_err(|why| Failure::new(Exit::Unreachable, why.to_string()))?;
+    let cluster = cluster.map_err(|why| CommandError::new(Exit::Unreachable, why.to_string()))?;
     let leads = |address: &SocketAddr| {
         let status = ask_status(*address, STATUS_TIMEOUT);
         status.is_ok_and(|status| status.leader == Some(status.node) && status.cluster == Some(cluster))
     };
     let leader = addresses.into_iter().find(leads);
     leader.ok_or_else(|| {
-        Failure::new(Exit::Unreachable, "no endpoint belongs to the leader; name the endpoints of all members")
+        CommandError::new(Exit::Unreachable, "no endpoint belongs to the leader; name the endpoints of all members")
     })
 }
 
@@ -234,7 +234,7 @@ impl AbuseReport {
     }
 
     /// A sentence for each exceeded limit.
-    fn objections(&self) -> Vec<String> {
+    fn violations(&self) -> Vec<String> {
         let (size, observed) = (self.size, self.observed());
         let failed: u64 = self.turns.iter().map(|(_, with)| with.not_done.count + with.unknown.count).sum();
         let rules = [
@@ -248,7 +248,7 @@ impl AbuseReport {
         rules.into_iter().filter(|(holds, _)| !holds).map(|(_, what)| what.to_owned()).collect()
     }
 
-    fn print(&self, global: &Global) -> Result<(), Failure> {
+    fn print(&self, global: &Global) -> Result<(), CommandError> {
         if global.output == Some(Format::Json) {
             return line(self.json());
         }
@@ -290,7 +290,7 @@ impl AbuseReport {
             "handshakes_closed": observed.handshakes_closed,
             "memory_bytes": self.memory(),
             "memory_bytes_at_most": self.memory_at_most(),
-            "objections": self.objections(),
+            "violations": self.violations(),
         })
     }
 }

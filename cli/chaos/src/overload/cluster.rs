@@ -2,7 +2,7 @@
 
 use super::Bottleneck;
 use crate::{members, relay::Relay, slow_disk::SlowDisks};
-use iosdb::exit::{Exit, Failure};
+use iosdb::exit::{CommandError, Exit};
 use iosdb_harness::LocalCluster;
 use std::path::Path;
 
@@ -20,10 +20,10 @@ pub struct NarrowCluster {
 
 impl NarrowCluster {
     /// Starts the members in `root`, without a limit.
-    pub fn start(bottleneck: Bottleneck, root: &Path) -> Result<Self, Failure> {
+    pub fn start(bottleneck: Bottleneck, root: &Path) -> Result<Self, CommandError> {
         let (mut members, relay) = members::prepare(root, 3, SETTINGS, 0)?;
         let disks = (bottleneck == Bottleneck::Disk).then(|| SlowDisks::prepare(root, members.ids()));
-        let disks = disks.transpose().map_err(|why| Failure::new(Exit::Error, why))?;
+        let disks = disks.transpose().map_err(|why| CommandError::new(Exit::Error, why))?;
         for id in members.ids() {
             let environment: Vec<_> = disks.iter().flat_map(|disks| disks.environment(id)).collect();
             members.get_mut(id).start(&[], &environment)?;
@@ -36,7 +36,7 @@ impl NarrowCluster {
     }
 
     /// Sets the throughput of the bottleneck; `None` for no limit.
-    pub fn limit(&self, bytes_per_second: Option<u64>) -> Result<(), Failure> {
+    pub fn limit(&self, bytes_per_second: Option<u64>) -> Result<(), CommandError> {
         if let Some(disks) = &self.disks {
             return disks.limit(bytes_per_second);
         }
@@ -45,17 +45,17 @@ impl NarrowCluster {
     }
 
     /// Fails if the writes so far have bypassed the slow disks.
-    pub fn check_limit(&self) -> Result<(), Failure> {
+    pub fn check_limit(&self) -> Result<(), CommandError> {
         if self.disks.as_ref().map(SlowDisks::throttled).transpose()? == Some(0) {
             let message = "no write was slowed down: a slow disk needs a dynamically linked build of ios, and a \
                            directory (--data) from which libraries may be loaded";
-            return Err(Failure::new(Exit::Error, message));
+            return Err(CommandError::new(Exit::Error, message));
         }
         Ok(())
     }
 
     /// Fails if a member has exited.
-    pub fn check(&mut self) -> Result<(), Failure> {
+    pub fn check(&mut self) -> Result<(), CommandError> {
         Ok(self.members.check()?)
     }
 

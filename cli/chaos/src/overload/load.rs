@@ -2,7 +2,7 @@
 
 use iosdb::{
     bench::{measurement::Measurement, schedule::Schedule},
-    exit::{Exit, Failure},
+    exit::{CommandError, Exit},
 };
 use iosdb_client::driver::{Completion, Driver, DriverOptions};
 use iosdb_core::{
@@ -49,25 +49,25 @@ pub struct Writers {
 }
 
 impl Writers {
-    pub fn new(endpoints: &[String], client: ClientOptions, value_size: usize) -> Result<Self, Failure> {
+    pub fn new(endpoints: &[String], client: ClientOptions, value_size: usize) -> Result<Self, CommandError> {
         let options = DriverOptions { sessions: SESSIONS, connections: CONNECTIONS, client };
-        let driver = Driver::new(endpoints, options).map_err(|error| Failure::system("make a client", error))?;
+        let driver = Driver::new(endpoints, options).map_err(|error| CommandError::system("make a client", error))?;
         Ok(Self { driver, value: vec![b'x'; value_size], next: 0, outcomes: Outcomes::default() })
     }
 
     /// The writes per second of a closed loop.
-    pub fn capacity(&mut self, window: Span) -> Result<f64, Failure> {
+    pub fn capacity(&mut self, window: Span) -> Result<f64, CommandError> {
         let free = [self.driver.now(); CAPACITY_CLIENTS].into();
         let schedule = Schedule::Closed { free, interval: Span::ZERO };
         match self.run(schedule, CAPACITY_WARM_UP, window, CAPACITY_TIMEOUT)? {
             measured if measured.done_in_window > 0 => Ok(measured.per_second()),
-            _ => Err(Failure::new(Exit::Error, "no write succeeded: raise --mbits, or lower --value-size")),
+            _ => Err(CommandError::new(Exit::Error, "no write succeeded: raise --mbits, or lower --value-size")),
         }
     }
 
     /// Offers `rate` writes per second, whatever their outcomes. Queues may grow until the first timeouts, so the
     /// window begins only then.
-    pub fn offer(&mut self, rate: u64, window: Span, timeout: Span) -> Result<Measurement, Failure> {
+    pub fn offer(&mut self, rate: u64, window: Span, timeout: Span) -> Result<Measurement, CommandError> {
         let schedule = Schedule::Open { begin: self.driver.now(), rate, next: 0, free: u32::MAX };
         self.run(schedule, timeout, window, timeout)
     }
@@ -84,7 +84,7 @@ impl Writers {
         warm_up: Span,
         span: Span,
         timeout: Span,
-    ) -> Result<Measurement, Failure> {
+    ) -> Result<Measurement, CommandError> {
         let since = self.driver.now() + warm_up;
         let window = since..since + span;
         let mut measured = Measurement { window: span, ..Measurement::new(0) };
@@ -98,7 +98,7 @@ impl Writers {
                 pending.insert(self.driver.submit(Ask::Write, put, due + timeout), (self.next, due));
                 self.next += 1;
             }
-            self.driver.turn(next_due(&schedule)).map_err(|error| Failure::system("wait for answers", error))?;
+            self.driver.turn(next_due(&schedule)).map_err(|error| CommandError::system("wait for answers", error))?;
             for completion in self.driver.completions() {
                 let (number, due) = pending.remove(&completion.operation).expect("each write ends once");
                 schedule.end(completion.at);

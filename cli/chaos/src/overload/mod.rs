@@ -15,7 +15,7 @@ use cluster::NarrowCluster;
 use iosdb::{
     bench::local::TempDir,
     connection::client_options,
-    exit::{Exit, Failure},
+    exit::{CommandError, Exit},
     options::Global,
     output::notice,
 };
@@ -70,28 +70,28 @@ pub enum Bottleneck {
 }
 
 /// Runs the benchmark. The exit code is [`Exit::Unhealthy`] if the cluster did not withstand the load.
-pub fn overload(global: &Global, bench: &BenchOverload) -> Result<Exit, Failure> {
+pub fn overload(global: &Global, bench: &BenchOverload) -> Result<Exit, CommandError> {
     if !global.endpoints.is_empty() || global.config.is_some() {
         let message = "this benchmark starts a cluster of its own: leave out --endpoints and --config";
-        return Err(Failure::new(Exit::Usage, message));
+        return Err(CommandError::new(Exit::Usage, message));
     }
     let directory = TempDir::create(&bench.data)?;
     let mut cluster = NarrowCluster::start(bench.bottleneck, directory.path())?;
     let report = measure(global, bench, &mut cluster).or_else(|failure| cluster.check().and(Err(failure)))?;
     report.print(global)?;
     if let Some(path) = &bench.plot {
-        let svg = plot::draw(&report).map_err(|error| Failure::system("draw the plot", error))?;
-        fs::write(path, svg).map_err(|error| Failure::system(&format!("write {}", path.display()), error))?;
+        let svg = plot::draw(&report).map_err(|error| CommandError::system("draw the plot", error))?;
+        fs::write(path, svg).map_err(|error| CommandError::system(&format!("write {}", path.display()), error))?;
     }
-    match report.objections() {
-        objections if objections.is_empty() => Ok(Exit::Ok),
-        objections => Err(Failure::new(Exit::Unhealthy, objections.join("; "))),
+    match report.violations() {
+        violations if violations.is_empty() => Ok(Exit::Ok),
+        violations => Err(CommandError::new(Exit::Unhealthy, violations.join("; "))),
     }
 }
 
-fn measure(global: &Global, bench: &BenchOverload, cluster: &mut NarrowCluster) -> Result<Report, Failure> {
+fn measure(global: &Global, bench: &BenchOverload, cluster: &mut NarrowCluster) -> Result<Report, CommandError> {
     let endpoints = cluster.endpoints();
-    let store = |timeout| Store::new(&endpoints, timeout).map_err(|error| Failure::system("make a client", error));
+    let store = |timeout| Store::new(&endpoints, timeout).map_err(|error| CommandError::system("make a client", error));
     let (reader, refresher) = (store(ANSWER_TIMEOUT)?, store(LEASE_TTL)?);
     reader.put(b"begin", b"").map_err(unanswered)?;
     let mut writers = Writers::new(&endpoints, client_options(global), bench.value_size as usize)?;
@@ -138,6 +138,6 @@ fn refresh(store: &Store, lease: LeaseId, stopped: &Receiver<()>) -> Refreshes {
     refreshes
 }
 
-fn unanswered(error: StoreError) -> Failure {
-    Failure::new(Exit::Error, format!("the cluster does not answer without load: {error}"))
+fn unanswered(error: StoreError) -> CommandError {
+    CommandError::new(Exit::Error, format!("the cluster does not answer without load: {error}"))
 }

@@ -3,7 +3,7 @@
 use super::load::Audit;
 use iosdb::{
     bench::{measurement::Measurement, report::times_json},
-    exit::Failure,
+    exit::CommandError,
     options::{Format, Global},
     output::{columns, data, format_span, line},
 };
@@ -90,7 +90,7 @@ impl Report {
     }
 
     /// A sentence for each rule that the cluster broke.
-    pub fn objections(&self) -> Vec<&'static str> {
+    pub fn violations(&self) -> Vec<&'static str> {
         let all = |holds: fn(&Step) -> bool| self.steps.iter().all(holds);
         let few_unknown = |step: &Step| step.writes.unknown.count as f64 <= UNKNOWN_MAX * step.writes.finished() as f64;
         let rules = [
@@ -106,7 +106,7 @@ impl Report {
         rules.into_iter().filter(|(holds, _)| !holds).map(|(_, what)| what).collect()
     }
 
-    pub fn print(&self, global: &Global) -> Result<(), Failure> {
+    pub fn print(&self, global: &Global) -> Result<(), CommandError> {
         if global.output == Some(Format::Json) {
             return line(self.json());
         }
@@ -135,7 +135,7 @@ impl Report {
             "not_done_but_written": self.audit.not_done_but_written,
             "done_but_missing": self.audit.done_but_missing,
             "refused_but_unknown": self.audit.refused_but_unknown,
-            "objections": self.objections(),
+            "violations": self.violations(),
         })
     }
 }
@@ -144,8 +144,8 @@ impl Report {
 mod tests {
     use super::*;
 
-    /// The objections to a good run after `spoil`.
-    fn objections(spoil: fn(&mut Step, &mut Audit)) -> String {
+    /// The violations to a good run after `spoil`.
+    fn violations(spoil: fn(&mut Step, &mut Audit)) -> String {
         let step = |load, done_in_window| {
             let writes = Measurement { done_in_window, ..Measurement::new(0) };
             Step { load, offered: 1, writes, refreshes: Refreshes::default(), elections: 0 }
@@ -153,19 +153,19 @@ mod tests {
         let (mut last, mut audit) = (step(10.0, 80), Audit::default());
         spoil(&mut last, &mut audit);
         let report = Report { setup: String::new(), capacity: 1.0, steps: vec![step(1.0, 100), last], audit };
-        report.objections().join("; ")
+        report.violations().join("; ")
     }
 
     #[test]
     fn each_rule_objects_when_it_is_broken() {
-        assert_eq!(objections(|_, _| {}), "");
-        assert!(objections(|step, _| step.writes.done_in_window = 79).starts_with("goodput fell"));
-        assert!(objections(|step, _| step.refreshes.slowest = Span::secs(1)).ends_with("a second or more"));
-        assert!(objections(|step, _| step.refreshes.failed = 1).ends_with("lease failed"));
-        assert!(objections(|step, _| step.elections = 1).ends_with("an election"));
-        assert!(objections(|step, _| step.writes.unknown.count = 1).ends_with("unknown outcome"));
-        assert!(objections(|_, audit| audit.refused_but_unknown = 1).ends_with("counts as unknown"));
-        assert!(objections(|_, audit| audit.not_done_but_written = 1).ends_with("took effect"));
-        assert!(objections(|_, audit| audit.done_but_missing = 1).ends_with("is missing"));
+        assert_eq!(violations(|_, _| {}), "");
+        assert!(violations(|step, _| step.writes.done_in_window = 79).starts_with("goodput fell"));
+        assert!(violations(|step, _| step.refreshes.slowest = Span::secs(1)).ends_with("a second or more"));
+        assert!(violations(|step, _| step.refreshes.failed = 1).ends_with("lease failed"));
+        assert!(violations(|step, _| step.elections = 1).ends_with("an election"));
+        assert!(violations(|step, _| step.writes.unknown.count = 1).ends_with("unknown outcome"));
+        assert!(violations(|_, audit| audit.refused_but_unknown = 1).ends_with("counts as unknown"));
+        assert!(violations(|_, audit| audit.not_done_but_written = 1).ends_with("took effect"));
+        assert!(violations(|_, audit| audit.done_but_missing = 1).ends_with("is missing"));
     }
 }

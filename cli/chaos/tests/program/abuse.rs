@@ -17,7 +17,7 @@ fn report_measures_the_slowdown_by_abusive_clients() {
     let output = command.output().unwrap();
     assert_success(&output);
     let found: Value = serde_json::from_slice(&output.stdout).unwrap();
-    assert_eq!((&found["idle_held"], &found["objections"]), (&300.into(), &Value::Array(Vec::new())), "{found}");
+    assert_eq!((&found["idle_held"], &found["violations"]), (&300.into(), &Value::Array(Vec::new())), "{found}");
     let number = |name: &str| found[name].as_u64().unwrap();
     assert!(number("garbage_closed") >= 10 && number("etcd_garbage_closed") >= 10, "{found}");
     assert!((1..number("memory_bytes_at_most")).contains(&number("memory_bytes")), "{found}");

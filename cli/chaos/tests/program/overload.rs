@@ -10,7 +10,7 @@ fn measure(bottleneck: &str) {
     let options = "--mbits 8 --value-size 20000 --seconds 1 --timeout 1s --plot plot.svg --json";
     let output = ios_chaos(&format!("overload --bottleneck {bottleneck} {options}"), root.path()).output().unwrap();
     let report = report(&output);
-    let is_good = report["objections"].as_array().unwrap().is_empty();
+    let is_good = report["violations"].as_array().unwrap().is_empty();
     assert_eq!(output.status.code(), Some(if is_good { 0 } else { 8 }), "{report}");
     // A thrifty leader may use its two links in turns.
     assert!((5.0..110.0).contains(&report["capacity_per_second"].as_f64().unwrap()), "{report}");

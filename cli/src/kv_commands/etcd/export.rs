@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     connection::Connection,
-    exit::{Exit, Failure},
+    exit::{CommandError, Exit},
     kv_commands::{
         arguments::Etcd,
         dump::ttl_of,
@@ -40,18 +40,18 @@ pub fn export(
     url: &str,
     etcd: &Etcd,
     replace: bool,
-) -> Result<Exit, Failure> {
+) -> Result<Exit, CommandError> {
     let failure = |error| CopyError::from(error).failure();
     let mut etcd = EtcdClient::connect(url, &stream::tls(url, etcd)?, global.timeout).map_err(failure)?;
     if !replace && !etcd.page(&FIRST_KEY, 0).map_err(failure)?.0.is_empty() {
         let why = "nothing was written: etcd has keys; to overwrite them, and delete those that Ios does not have, add \
                    --replace";
-        return Err(Failure::new(Exit::NotDone, why));
+        return Err(CommandError::new(Exit::NotDone, why));
     }
     let mut export = Export { connection, etcd };
     let Compared { revision, keys, .. } = export.copy().map_err(|error| {
-        let Failure { exit, message, .. } = error.failure();
-        Failure::new(exit, format!("{message}; to go on from here, repeat the command with --replace"))
+        let CommandError { exit, message, .. } = error.failure();
+        CommandError::new(exit, format!("{message}; to go on from here, repeat the command with --replace"))
     })?;
     // etcdutl adds the number to the revision of etcd, which is high already after an earlier way back.
     let bump = revision.0.saturating_sub(export.etcd.revision().map_err(failure)?.cast_unsigned()) + REVISION_MARGIN;
@@ -102,7 +102,10 @@ impl Export<'_> {
                 return Ok(compared);
             }
         }
-        Err(CopyError::Fatal(Failure::new(Exit::NotDone, "not safe to switch: programs still write to Ios or to etcd")))
+        Err(CopyError::Fatal(CommandError::new(
+            Exit::NotDone,
+            "not safe to switch: programs still write to Ios or to etcd",
+        )))
     }
 
     /// Makes etcd equal to Ios as it is now.
@@ -129,7 +132,10 @@ impl Export<'_> {
             for (put, result) in puts.iter().zip(self.etcd.call_all("/etcdserverpb.KV/Put", &puts)?) {
                 result.map_err(|error| {
                     let key: String = String::from_utf8_lossy(&put.key).chars().take(200).collect();
-                    CopyError::Fatal(Failure::new(Exit::NotDone, format!("{key:?} cannot be copied: etcd: {error}")))
+                    CopyError::Fatal(CommandError::new(
+                        Exit::NotDone,
+                        format!("{key:?} cannot be copied: etcd: {error}"),
+                    ))
                 })?;
             }
         }

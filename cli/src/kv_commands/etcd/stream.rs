@@ -1,7 +1,7 @@
 //! The bytes from and to etcd: a socket, with TLS if the address begins with `https://`.
 
 use crate::{
-    exit::{Exit, Failure},
+    exit::{CommandError, Exit},
     kv_commands::arguments::Etcd,
 };
 use iosdb_net::tls::client_config;
@@ -21,20 +21,20 @@ pub enum Stream {
 }
 
 /// Reads the certificates that the command line names for `url`.
-pub fn tls(url: &str, etcd: &Etcd) -> Result<Tls, Failure> {
+pub fn tls(url: &str, etcd: &Etcd) -> Result<Tls, CommandError> {
     let authority = match (url.starts_with("https://"), &etcd.cacert) {
         (false, None) => return Ok(None),
         (true, Some(path)) => path,
         (true, None) => {
             let why = "an https:// address needs --cacert, with the certificate of the authority of etcd";
-            return Err(Failure::new(Exit::Usage, why));
+            return Err(CommandError::new(Exit::Usage, why));
         }
         (false, Some(_)) => {
-            return Err(Failure::new(Exit::Usage, "--cacert belongs to an address that begins with https://"));
+            return Err(CommandError::new(Exit::Usage, "--cacert belongs to an address that begins with https://"));
         }
     };
     let own = etcd.cert.as_deref().zip(etcd.key.as_deref());
-    let config = client_config(authority, own, b"h2").map_err(|bad| Failure::new(Exit::Usage, bad.to_string()))?;
+    let config = client_config(authority, own, b"h2").map_err(|bad| CommandError::new(Exit::Usage, bad.to_string()))?;
     Ok(Some(Arc::new(config)))
 }
 

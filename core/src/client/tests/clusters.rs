@@ -12,15 +12,15 @@ const FOREIGN: ClusterFacts = ClusterFacts { id: ClusterId(9), members: 1, quoru
 enum At {
     /// A member of this cluster, whose members are listed with the addresses `PREFIX0`, `PREFIX1` and so on.
     Member(u8, ClusterFacts, &'static str),
-    /// A member whose cluster is not founded yet.
-    Unfounded,
+    /// A member whose cluster is not bootstrapped yet.
+    NotBootstrapped,
     /// Connections are refused.
     Down,
     /// Connections are accepted, and no answer ever comes.
     Silent,
 }
 
-use At::{Down, Member, Silent, Unfounded};
+use At::{Down, Member, NotBootstrapped, Silent};
 
 /// Runs a client for up to half a minute. Returns the cluster to which its read is sent, or the reason why it was not
 /// sent.
@@ -38,7 +38,7 @@ fn ends_at(given: &[(&str, At)]) -> Result<u128, String> {
                 match given[endpoint].1 {
                     Down => _ = rig.down(endpoint),
                     Silent => _ = rig.connect(endpoint),
-                    Unfounded => _ = rig.connect(endpoint).introduce(endpoint, 0, None, vec![]),
+                    NotBootstrapped => _ = rig.connect(endpoint).introduce(endpoint, 0, None, vec![]),
                     Member(node, cluster, prefix) => {
                         let members = (0..cluster.members).map(|node| (node, format!("{prefix}{node}"))).collect();
                         rig.connect(endpoint).introduce(endpoint, node, Some(cluster), members);
@@ -74,9 +74,9 @@ fn a_foreign_cluster_of_one_is_never_taken_for_that_of_three_endpoints() {
     let ours = |node| Member(node, OURS, "a");
     let foreign = Member(0, FOREIGN, "a");
     check(&[("a0", foreign), ("a1", ours(1)), ("a2", ours(2))], Some(OURS));
-    for other in [Down, Silent, Unfounded] {
+    for other in [Down, Silent, NotBootstrapped] {
         check(&[("a0", foreign), ("a1", ours(1)), ("a2", other)], Some(OURS));
-        for third in [Down, Silent, Unfounded] {
+        for third in [Down, Silent, NotBootstrapped] {
             check(&[("a0", foreign), ("a1", other), ("a2", third)], None);
         }
     }
@@ -141,8 +141,8 @@ fn the_error_says_which_endpoint_belongs_to_which_cluster_and_what_to_do() {
     let both = ["n0 belongs to cluster 00000000000000000000000000000001, which has 3 members; n1 belongs", "0002, "];
     assert!(both.iter().all(|part| why.contains(part)), "{why}");
     assert_eq!(
-        ends_at(&[("a0", Unfounded), ("a1", Down)]).unwrap_err(),
-        "the cluster is not founded yet, which takes all of its members: a0 belongs to no cluster yet; a1 does not \
+        ends_at(&[("a0", NotBootstrapped), ("a1", Down)]).unwrap_err(),
+        "the cluster is not bootstrapped yet, which takes all of its members: a0 belongs to no cluster yet; a1 does not \
          answer"
     );
     assert_eq!(ends_at(&[("a0", Silent), ("a1", Down)]).unwrap_err(), "no member answered in time");
@@ -183,7 +183,7 @@ fn a_member_of_an_unknown_cluster_is_asked_nothing_and_believed_nothing() {
 fn a_client_stays_with_its_cluster_when_another_one_answers_at_a_members_address() {
     let mut rig = Rig::new(2);
     rig.read(0).up(0).value(0, 0);
-    // n0 dies, n1 is down, and a cluster with one member is founded at n0's address.
+    // n0 dies, n1 is down, and a cluster with one member is bootstrapped at n0's address.
     rig.down(0);
     rig.script.clear();
     rig.submit(1, Access::Read, Span::millis(300));

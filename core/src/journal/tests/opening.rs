@@ -126,7 +126,7 @@ fn a_promise_outlives_an_identity_that_forgot_it() {
 }
 
 #[test]
-fn the_founding_is_remembered() {
+fn the_bootstrap_is_remembered() {
     let options = options(32, 4096);
     let mut bench = Bench::running(Disk::formatted(), &options);
     let nonces: Vec<DiskNonce> = (0..16).map(|member| DiskNonce(u128::MAX - member)).collect();
@@ -135,7 +135,7 @@ fn the_founding_is_remembered() {
     bench.settle();
     assert!(bench.journal.covers(ticket));
     assert_eq!(identity_of(&bench.disk.files[&FileId::Identity]).as_ref(), Some(bench.journal.identity()));
-    assert_eq!(bench.reopen(&options).recovered.identity.founded, Some((ClusterId(77), nonces)));
+    assert_eq!(bench.reopen(&options).recovered.identity.bootstrapped, Some((ClusterId(77), nonces)));
 }
 
 #[test]

@@ -289,8 +289,8 @@ impl Watches {
                 // It is queued again once the client's buffer has drained.
                 continue;
             }
-            if let Err(objection) = service.authorize_watch(watch.caller.borrowed(), &watch.request) {
-                self.refuse(id, objection.into(), out);
+            if let Err(error) = service.authorize_watch(watch.caller.borrowed(), &watch.request) {
+                self.refuse(id, error.into(), out);
                 continue;
             }
             if watch.is_behind && watch.next < service.oldest() {

@@ -1,7 +1,7 @@
 //! A random test: watches with all sorts of clients over a service that changes, is compacted and is replaced.
 
 use super::*;
-use crate::service::{Access, Applied, Captured, KeyRange, Objection};
+use crate::service::{Access, Applied, Captured, KeyRange, RequestError};
 use alloc::vec;
 use rand_chacha::{
     ChaCha8Rng,
@@ -40,7 +40,7 @@ impl Service for Changes {
         self.oldest
     }
 
-    fn watched_keys(&self, watch: &[u8]) -> Result<KeyRange, Objection> {
+    fn watched_keys(&self, watch: &[u8]) -> Result<KeyRange, RequestError> {
         Ok(KeyRange { first: vec![watch[0]], end: Some(vec![watch[1]]) })
     }
 
@@ -66,7 +66,7 @@ impl Service for Changes {
     fn apply(&mut self, _: &Applied, _: &[u8], _: &mut Vec<u8>) {}
     fn abridge(&self, _: &[u8], _: &mut Vec<u8>) {}
     fn query(&self, _: &[u8], _: &mut Vec<u8>) {}
-    fn check(&self, _: Access, _: &[u8]) -> Result<(), Objection> {
+    fn check(&self, _: Access, _: &[u8]) -> Result<(), RequestError> {
         Ok(())
     }
     fn fingerprint(&self) -> u64 {

@@ -30,7 +30,7 @@ use iosdb_core::{
     configuration::{Configuration, HISTORY_BYTES},
     ids::{LeaseId, Revision},
     message::{Alarm, Filled, Usage},
-    service::{Access, Applied, Captured, EventCursor, KeyRange, Objection, Service, hash_words},
+    service::{Access, Applied, Captured, EventCursor, KeyRange, RequestError, Service, hash_words},
     time::Time,
 };
 use key::Key;
@@ -271,11 +271,11 @@ impl Service for Store {
         }
     }
 
-    fn check(&self, access: Access, request: &[u8]) -> Result<(), Objection> {
+    fn check(&self, access: Access, request: &[u8]) -> Result<(), RequestError> {
         within(self.limits.request, request)?;
-        let needed = request::check(request).map_err(|bad| Objection::Invalid(bad.to_string()))?;
+        let needed = request::check(request).map_err(|bad| RequestError::Invalid(bad.to_string()))?;
         if access == Access::Read && needed == Access::Write {
-            return Err(Objection::Invalid("a read cannot write".to_string()));
+            return Err(RequestError::Invalid("a read cannot write".to_string()));
         }
         self.check_sizes(List::new(request))?;
         self.check_alarms(List::new(request))?;
@@ -286,9 +286,9 @@ impl Service for Store {
         is_refresh(request)
     }
 
-    fn watched_keys(&self, watch: &[u8]) -> Result<KeyRange, Objection> {
+    fn watched_keys(&self, watch: &[u8]) -> Result<KeyRange, RequestError> {
         let Some(Watch { keys, .. }) = Watch::from_bytes(watch) else {
-            return Err(Objection::Invalid("the bytes are not a watch of the store".to_string()));
+            return Err(RequestError::Invalid("the bytes are not a watch of the store".to_string()));
         };
         within(self.limits.key, keys.longest())?;
         let end = match keys {
@@ -373,7 +373,7 @@ impl Service for Store {
 }
 
 impl Store {
-    fn check_sizes(&self, operations: List<'_, Operation<'_>>) -> Result<(), Objection> {
+    fn check_sizes(&self, operations: List<'_, Operation<'_>>) -> Result<(), RequestError> {
         for operation in operations.items() {
             within(self.limits.key, operation.key().unwrap_or_default())?;
             within(self.limits.value, operation.value().unwrap_or_default())?;
@@ -389,9 +389,9 @@ impl Store {
     }
 }
 
-fn within(limit: usize, part: &[u8]) -> Result<(), Objection> {
+fn within(limit: usize, part: &[u8]) -> Result<(), RequestError> {
     if part.len() > limit {
-        return Err(Objection::TooLarge { limit: limit as u64, actual: part.len() as u64 });
+        return Err(RequestError::TooLarge { limit: limit as u64, actual: part.len() as u64 });
     }
     Ok(())
 }

@@ -16,7 +16,7 @@ use alloc::vec::Vec;
 use iosdb_core::{
     ids::{LeaseId, Revision},
     message::AlarmKind,
-    service::Objection,
+    service::RequestError,
 };
 
 /// Bytes by which a request may lengthen values that exist.
@@ -40,7 +40,7 @@ struct Growth {
 }
 
 impl Store {
-    pub(super) fn check_quota(&self, operations: List<'_, Operation<'_>>) -> Result<(), Objection> {
+    pub(super) fn check_quota(&self, operations: List<'_, Operation<'_>>) -> Result<(), RequestError> {
         let quota = self.limits.state;
         if self.bytes() <= quota {
             return Ok(());
@@ -51,7 +51,7 @@ impl Store {
         let allowance = if is_below_ceiling { growth.freed + SLACK } else { 0 };
         let has_reserve = self.reserve_used() + growth.reserved <= (quota / 16).max(RESERVE_MIN);
         let added = growth.added + if has_reserve { 0 } else { growth.reserved };
-        if added > allowance { Err(Objection::Full { limit: quota }) } else { Ok(()) }
+        if added > allowance { Err(RequestError::Full { limit: quota }) } else { Ok(()) }
     }
 
     /// Bytes of all leases and of their short keys.
@@ -107,9 +107,9 @@ impl Store {
     }
 
     /// Refuses what an operator's alarm forbids, by the rules of etcd.
-    pub(super) fn check_alarms(&self, operations: List<'_, Operation<'_>>) -> Result<(), Objection> {
+    pub(super) fn check_alarms(&self, operations: List<'_, Operation<'_>>) -> Result<(), RequestError> {
         let mut kinds = self.alarms.iter().map(|alarm| alarm.kind);
-        kinds.find(|kind| forbids(*kind, operations)).map_or(Ok(()), |kind| Err(Objection::Alarm(kind)))
+        kinds.find(|kind| forbids(*kind, operations)).map_or(Ok(()), |kind| Err(RequestError::Alarm(kind)))
     }
 }
 

@@ -473,7 +473,7 @@ fn requests_are_checked_before_they_are_proposed() {
     let check = |rig: &Rig, access, operations: &[Operation<'_>]| {
         rig.store
             .check(access, &encode_list(operations))
-            .map_err(|objection| format!("{:?}", iosdb_core::message::Refusal::from(objection)))
+            .map_err(|error| format!("{:?}", iosdb_core::message::Refusal::from(error)))
     };
     let refusal = |limit, actual| Err(format!("TooLarge {{ limit: {limit}, actual: {actual} }}"));
     assert_eq!(check(&rig, Access::Write, &[put(b"key", b"1234")]), Ok(()));

@@ -31,7 +31,7 @@ pub(super) fn roster() -> Roster {
         level: 1,
         voters: (0..3).map(disk).collect(),
         learners: [disk(3)].into(),
-        founded: None,
+        bootstrapped: None,
         genesis: draft,
     }
 }

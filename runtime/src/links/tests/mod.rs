@@ -131,7 +131,7 @@ fn hello(node: NodeId) -> PeerMessage {
         node,
         nonce: DiskNonce(u128::from(node.0)),
         incarnation: Incarnation(1),
-        founded: None,
+        bootstrapped: None,
         complete: false,
         genesis: 7,
         answer: false,

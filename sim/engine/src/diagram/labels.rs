@@ -33,7 +33,7 @@ pub fn of_note(note: &Note) -> Label {
         Note::SnapshotLost { index } => ("snapshot lost", 1, None, Some(*index)),
         Note::Opened { promised, loss: true, .. } => ("loss", 1, Some(*promised), None),
         Note::Opened { promised, .. } => ("opens", 2, Some(*promised), None),
-        Note::Founded { .. } => ("founded", 2, None, None),
+        Note::Bootstrapped { .. } => ("bootstrapped", 2, None, None),
         Note::PreVoteStarted { view } => ("pre-vote", 2, Some(*view), None),
         Note::WindowOpened { view, commit_index } => ("window", 2, Some(*view), Some(*commit_index)),
         Note::Promised { view } => ("promises", 2, Some(*view), None),

@@ -28,7 +28,7 @@ pub const DROPPED: &[(&str, &str)] = &[
     ("progress", "only for pre-votes"),
     ("quiet_since", "only for elections that clients suggest"),
     ("grants", "only for leases, which are not explored"),
-    ("agreed", "only for the founding"),
+    ("agreed", "only for the bootstrap"),
     ("round", "counts heartbeats, and their answers are not explored"),
     ("grown", "a sum over the whole incarnation, only for snapshots by size, which are off"),
 ];

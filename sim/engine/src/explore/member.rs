@@ -30,7 +30,7 @@ use std::{
 };
 use xxhash_rust::xxh3::xxh3_64;
 
-/// When the cluster has been founded.
+/// When the cluster has been bootstrapped.
 pub const START: Time = Time(3_600_000_000_000);
 /// Longer than every timeout together.
 const PAUSE: Span = Span::secs(60);

@@ -13,7 +13,7 @@ use iosdb_core::{
     interface::{DiskAction, Input},
     journal,
     membership::Addresses,
-    message::{Founded as Founding, Hello, PeerMessage, Standing},
+    message::{Bootstrapped as Bootstrapping, Hello, PeerMessage, Standing},
     options::Options,
 };
 use std::fmt;
@@ -36,7 +36,7 @@ pub struct Bounds {
 #[derive(Clone, Debug)]
 pub struct Setup {
     /// Members and their settings. Settings of clients have no meaning here. A spare machine has joined, and an
-    /// operator asks n0 to put it in place of the last founder.
+    /// operator asks n0 to put it in place of the last initial member.
     pub cluster: Cluster,
     /// The views that members may open, in ascending order.
     pub views: Vec<View>,
@@ -47,7 +47,7 @@ pub struct Setup {
     pub program: Program,
 }
 
-/// The cluster at the beginning of a search: founded, all links up, no leader yet.
+/// The cluster at the beginning of a search: bootstrapped, all links up, no leader yet.
 pub struct Bootstrapped {
     pub members: Vec<ExploredMember>,
     pub around: Surroundings,
@@ -91,7 +91,7 @@ impl Setup {
         orders.into_iter().map(rounds).chain(tie).map(setup).collect()
     }
 
-    /// Founds the cluster. Fails if the settings are invalid.
+    /// Bootstraps the cluster. Fails if the settings are invalid.
     pub fn bootstrap(&self) -> Result<Bootstrapped, String> {
         self.check()?;
         let configuration = self.cluster.configuration()?;
@@ -118,7 +118,7 @@ impl Setup {
             members.iter_mut().for_each(ExploredMember::calm);
         }
         let hellos: Option<Vec<Hello>> = hellos.into_iter().collect();
-        let (hellos, program) = (hellos.ok_or("the cluster was not founded")?, self.program.clone());
+        let (hellos, program) = (hellos.ok_or("the cluster was not bootstrapped")?, self.program.clone());
         Ok(Bootstrapped { members, around: Surroundings { configs, hellos, program, quorums, replacement } })
     }
 
@@ -139,7 +139,7 @@ impl Setup {
 }
 
 /// Every order of `views` elections before and after the change, in which n0 has one before it. Names matter here,
-/// because n0 proposes the change and the last founder leaves.
+/// because n0 proposes the change and the last initial member leaves.
 fn orders_with_change(cluster: &Cluster, views: u8) -> Vec<Vec<View>> {
     let (before, leaving) = (cluster.initial_members(), cluster.initial_members().pop());
     let after: Vec<NodeId> = cluster.members().into_iter().filter(|node| Some(*node) != leaving).collect();
@@ -186,7 +186,7 @@ fn disk_of(node: NodeId) -> DiskNonce {
 #[derive(Default)]
 struct Start {
     members: Vec<ExploredMember>,
-    /// The last `Hello` of each member that knows the complete founding.
+    /// The last `Hello` of each member that knows the complete bootstrap.
     hellos: Vec<Option<Hello>>,
     flying: Vec<(NodeId, Sent)>,
 }
@@ -207,11 +207,11 @@ impl Start {
 
     /// Opens the next member as a learner of the bootstrapped cluster.
     fn join(&mut self, config: &NodeConfig, program: &Program) -> Result<(), String> {
-        let Some(Hello { founded: Some((cluster, disks)), genesis, .. }) = self.hellos[0].clone() else {
-            return Err("the cluster was not founded".into());
+        let Some(Hello { bootstrapped: Some((cluster, disks)), genesis, .. }) = self.hellos[0].clone() else {
+            return Err("the cluster was not bootstrapped".into());
         };
-        let founding = Founding { cluster, disks, genesis };
-        let format = journal::format_to_join(config.node, disk_of(config.node).0, &config.configuration, founding);
+        let bootstrap = Bootstrapping { cluster, disks, genesis };
+        let format = journal::format_to_join(config.node, disk_of(config.node).0, &config.configuration, bootstrap);
         self.open(config, program, format.expect("it is the same cluster"))?;
         for initial_member in config.configuration.members() {
             self.feed(*initial_member, Input::Link { peer: config.node, up: true });

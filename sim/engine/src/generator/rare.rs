@@ -174,7 +174,7 @@ fn returning_candidate(draw: &mut Draw, scenario: &mut Scenario) {
 
 /// Clients whose connections lose nothing and that never abandon an attempt: every accepted request must be answered in
 /// the end. Therefore no fault may prevent connections to a member, and clients start after the cluster has been
-/// founded. Each client stops taking answers once, just when the leader starts to confirm a read.
+/// bootstrapped. Each client stops taking answers once, just when the leader starts to confirm a read.
 fn long_timeouts(draw: &mut Draw, scenario: &mut Scenario) {
     use Action::{Partition, Pause, PauseClient, Skew, SlowDown, Transfer};
     let Scenario { cluster, client_network, plan, liveness, overrides, .. } = scenario;

@@ -220,7 +220,7 @@ impl Ghost {
         self.log.accepted(node, index, view).is_some_and(|(_, held)| held != digest)
     }
 
-    /// Whether a member has taken part in the founding and its current incarnation is durable.
+    /// Whether a member has taken part in the bootstrap and its current incarnation is durable.
     pub fn has_durable(&self, node: NodeId, incarnation: Incarnation) -> bool {
         let member = &self.members[usize::from(node.0)];
         member.promised > View::ZERO && member.incarnation == incarnation

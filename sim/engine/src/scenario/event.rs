@@ -181,7 +181,7 @@ pub enum EventKind {
     /// `syncs`: a disk operation has ended, and the node is about to be notified (or has been).
     Syncs,
     Opens,
-    Founds,
+    Bootstraps,
     StartsPreVote,
     Stands,
     Leads,
@@ -214,7 +214,7 @@ impl EventKind {
         (EventKind::Writes, "writes"),
         (EventKind::Syncs, "syncs"),
         (EventKind::Opens, "opens"),
-        (EventKind::Founds, "founds"),
+        (EventKind::Bootstraps, "bootstraps"),
         (EventKind::StartsPreVote, "starts-pre-vote"),
         (EventKind::Stands, "stands"),
         (EventKind::Leads, "leads"),
@@ -256,7 +256,7 @@ impl EventKind {
             EventKind::Writes => 81,
             EventKind::Syncs => 82,
             EventKind::Opens => Self::FIRST_STEP,
-            EventKind::Founds => 84,
+            EventKind::Bootstraps => 84,
             EventKind::StartsPreVote => 85,
             EventKind::Stands => 86,
             EventKind::Leads => 87,
@@ -287,7 +287,7 @@ impl EventKind {
     pub fn of_note(note: &Note) -> Option<(EventKind, Option<View>, Option<Index>)> {
         Some(match note {
             Note::Opened { promised, .. } => (EventKind::Opens, Some(*promised), None),
-            Note::Founded { .. } => (EventKind::Founds, None, None),
+            Note::Bootstrapped { .. } => (EventKind::Bootstraps, None, None),
             Note::Entered { epoch, first } => (EventKind::Enters, Some(View::first_of(*epoch)), Some(*first)),
             Note::PreVoteStarted { view } => (EventKind::StartsPreVote, Some(*view), None),
             Note::Candidate { view } => (EventKind::Stands, Some(*view), None),

@@ -4,7 +4,7 @@ use super::*;
 use crate::{oracle::Oracle, subject::Call};
 use iosdb_core::{
     ids::Revision,
-    service::{Access, Applied, Captured, Objection},
+    service::{Access, Applied, Captured, RequestError},
 };
 
 /// Sums up single bytes.
@@ -48,7 +48,7 @@ impl Service for Adder {
         reply.extend(self.total.to_le_bytes());
     }
 
-    fn check(&self, _: Access, _: &[u8]) -> Result<(), Objection> {
+    fn check(&self, _: Access, _: &[u8]) -> Result<(), RequestError> {
         Ok(())
     }
 

@@ -5,7 +5,7 @@ use iosdb_core::{
     caller::CallerRef,
     configuration::Configuration,
     ids::Revision,
-    service::{Access, Applied, Captured, EventCursor, KeyRange, Objection, Service},
+    service::{Access, Applied, Captured, EventCursor, KeyRange, RequestError, Service},
     time::Time,
 };
 use iosdb_store::Store;
@@ -102,7 +102,7 @@ impl Service for AnyService {
         delegate!(self, service => service.query(request, reply));
     }
 
-    fn check(&self, access: Access, request: &[u8]) -> Result<(), Objection> {
+    fn check(&self, access: Access, request: &[u8]) -> Result<(), RequestError> {
         delegate!(self, service => service.check(access, request))
     }
 
@@ -114,15 +114,15 @@ impl Service for AnyService {
         delegate!(self, service => service.is_stale_watch(watch))
     }
 
-    fn authorize_read(&self, caller: CallerRef<'_>, request: &[u8]) -> Result<(), Objection> {
+    fn authorize_read(&self, caller: CallerRef<'_>, request: &[u8]) -> Result<(), RequestError> {
         delegate!(self, service => service.authorize_read(caller, request))
     }
 
-    fn authorize_watch(&self, caller: CallerRef<'_>, watch: &[u8]) -> Result<(), Objection> {
+    fn authorize_watch(&self, caller: CallerRef<'_>, watch: &[u8]) -> Result<(), RequestError> {
         delegate!(self, service => service.authorize_watch(caller, watch))
     }
 
-    fn watched_keys(&self, watch: &[u8]) -> Result<KeyRange, Objection> {
+    fn watched_keys(&self, watch: &[u8]) -> Result<KeyRange, RequestError> {
         delegate!(self, service => service.watched_keys(watch))
     }
 

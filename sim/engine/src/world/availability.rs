@@ -324,7 +324,7 @@ impl World {
         for process in &self.processes {
             let status = process.node.as_ref().filter(|_| !process.paused).map(|node| node.status());
             // Nobody is elected before the cluster is bootstrapped.
-            let is_bootstrapped = |status: &Status| status.view > View::ZERO && status.role != Role::Founding;
+            let is_bootstrapped = |status: &Status| status.view > View::ZERO && status.role != Role::Bootstrapping;
             let has_all = |status: &Status| !status.log_incomplete && status.unknown == 0 && !has_lost_state(status);
             let is_well = status.as_ref().is_some_and(|status| is_bootstrapped(status) && has_all(status))
                 && process.impairment == Impairment::default()

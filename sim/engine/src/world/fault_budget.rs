@@ -21,14 +21,14 @@
 //!
 //! 4. *A whole disk only outside the core, and only once the cluster is bootstrapped.* A member with an emptied disk
 //!    never votes again (H12), so no later quorum includes it, and by rule 2 every phase 1 quorum finds an intact copy
-//!    without it. Founding needs all first members, so without the second condition the cluster could never be founded.
+//!    without it. Bootstrapping needs all first members, so without the second condition the cluster could never be bootstrapped.
 //!    An empty disk may join in its place. It votes only in a later epoch, and holds everything from before that epoch.
 //!
 //! 5. *A lying disk only where another member still knows.* Nobody can detect that a disk which reported false syncs
 //!    has lost data. Therefore every phase 1 quorum and every phase 2 quorum must have a member in common whose disk
 //!    never lied: that member still has every acceptance and every promise that lying disks forgot. For the same reason
 //!    the other records of a lying disk do not count under rule 2, and a disk does not rot while it lies. A lie
-//!    concerns a single incarnation. It begins after the node has taken part in the founding and its incarnation is
+//!    concerns a single incarnation. It begins after the node has taken part in the bootstrap and its incarnation is
 //!    durable, because the next incarnation must not use the same number (H14). It is not allowed if the node has
 //!    promised a view of its own in this incarnation, because it could lead that view again.
 //!
@@ -307,8 +307,8 @@ impl FaultBudget {
     }
 
     /// Applies rule 4 of the budget.
-    pub fn may_wipe(&self, id: NodeId, founded: bool) -> bool {
-        self.beyond || founded && !self.core.contains(id)
+    pub fn may_wipe(&self, id: NodeId, bootstrapped: bool) -> bool {
+        self.beyond || bootstrapped && !self.core.contains(id)
     }
 
     /// Notes that an empty disk joins the cluster.
@@ -355,9 +355,9 @@ impl FaultBudget {
     }
 
     /// The part of rule 6 that concerns the restored member itself.
-    pub fn may_turn_away(&self, id: NodeId, founded: bool) -> bool {
+    pub fn may_turn_away(&self, id: NodeId, bootstrapped: bool) -> bool {
         let is_one = |configuration: &Configuration| configuration.quorums().has_phase1_quorum(NodeSet::only(id));
-        self.may_wipe(id, founded) && !self.configurations.iter().any(is_one)
+        self.may_wipe(id, bootstrapped) && !self.configurations.iter().any(is_one)
     }
 
     /// Notes that the copy has replaced the disk's contents, either `unseen` or to be rejected by the other members.

@@ -4,7 +4,7 @@
 //! respond in the usual time. Nothing is required of the other members, but they are not silenced either: their
 //! messages, late or along half-cut links, must not keep the core from its work. Two things heal beyond the core.
 //! Client links heal for all members, because one of the others may lead, and a client must be able to reach the
-//! leader. And all members heal if the founding of the cluster was interrupted, because founding needs every first
+//! leader. And all members heal if the bootstrap of the cluster was interrupted, because bootstrap needs every first
 //! member.
 //!
 //! At first clients are silent: the core must repair itself without them, and then loses one more member
@@ -103,7 +103,7 @@ impl World {
         }
     }
 
-    /// Whether the founding of the cluster is complete, as far as the core can prove: members only promise views
+    /// Whether the bootstrap of the cluster is complete, as far as the core can prove: members only promise views
     /// afterwards.
     pub(super) fn is_bootstrapped(&self) -> bool {
         let core = self.budget.core();
@@ -123,7 +123,7 @@ impl World {
             self.block_disk(id, false);
             let process = &mut self.processes[usize::from(id.0)];
             process.impairment = Impairment::default();
-            if process.runs() && process.level < level::NEWEST {
+            if process.runs() && process.level < level::NEWEST_LEVEL {
                 // The upgrade ends. Others may have raised the level already.
                 self.stop(id, false, None);
             }

@@ -54,7 +54,7 @@ impl World {
 fn counter_of(note: &Note) -> Option<Counter> {
     Some(match note {
         Note::Opened { .. }
-        | Note::Founded { .. }
+        | Note::Bootstrapped { .. }
         | Note::Verified { .. }
         | Note::Promised { .. }
         | Note::SnapshotBegun { .. }

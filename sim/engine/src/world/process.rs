@@ -94,7 +94,7 @@ impl Process {
     pub fn new(id: NodeId, peers: usize) -> Self {
         Self {
             id,
-            level: level::NEWEST,
+            level: level::NEWEST_LEVEL,
             node: None,
             disk: SimDisk::default(),
             clock: Clock::new(Time::ZERO, Time::ZERO, 0),

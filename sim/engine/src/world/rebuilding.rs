@@ -89,7 +89,7 @@ impl World {
             let service = self.subject.as_ref().map_or_else(AnyService::default, |subject| subject.service.clone());
             let disk = &mut self.processes[usize::from(id.0)].disk;
             if let Ok(remains) = Remains::read(&config.configuration, &config.options, service, disk)
-                && remains.identity.founded.is_some()
+                && remains.identity.bootstrapped.is_some()
                 && let Err(why) = recovery.add(remains)
             {
                 self.report_violation(Oracle::Recovery, format!("the disk of {id} does not fit the others: {why}"));

@@ -440,9 +440,17 @@ fn a_message_that_does_not_survive_its_encoding_is_found() {
         let (mut world, n0) = newborn();
         world.encoder = Some(Encoder::default());
         let (nonce, incarnation) = (DiskNonce(u128::MAX), Incarnation(1));
-        let founded = Some((ClusterId(1), vec![nonce; disks]));
-        let hello =
-            Hello { levels: (1, 1), node: n0, nonce, incarnation, founded, complete: false, genesis: 1, answer: true };
+        let bootstrapped = Some((ClusterId(1), vec![nonce; disks]));
+        let hello = Hello {
+            levels: (1, 1),
+            node: n0,
+            nonce,
+            incarnation,
+            bootstrapped,
+            complete: false,
+            genesis: 1,
+            answer: true,
+        };
         let (to, message) = (NodeSet::only(NodeId(1)), PeerMessage::Hello(Box::new(hello)));
         world.perform(n0, world.processes[0].incarnation, Output::Send { to, message });
         assert_eq!(found(&world), expected);

@@ -4,7 +4,7 @@ use super::*;
 use iosdb_core::message::AlarmKind;
 
 const QUOTA: u64 = 1000;
-const FULL: Result<(), Objection> = Err(Objection::Full { limit: QUOTA });
+const FULL: Result<(), RequestError> = Err(RequestError::Full { limit: QUOTA });
 const LEASE: LeaseId = LeaseId(7);
 const GRANT: Operation<'_> = Operation::Grant { lease: LeaseId::NONE, ttl: Span::secs(60) };
 
@@ -19,12 +19,12 @@ fn full_store(megabytes: u8) -> Rig {
     Rig { store, index: 1, ..Rig::default() }
 }
 
-fn admit(rig: &Rig, operations: &[Operation<'_>]) -> Result<(), Objection> {
+fn admit(rig: &Rig, operations: &[Operation<'_>]) -> Result<(), RequestError> {
     rig.store.check(Access::Write, &encode_list(operations))
 }
 
 /// A transaction whose condition holds.
-fn admit_branches(rig: &Rig, then: Operation<'_>, otherwise: Operation<'_>) -> Result<(), Objection> {
+fn admit_branches(rig: &Rig, then: Operation<'_>, otherwise: Operation<'_>) -> Result<(), RequestError> {
     let (then, otherwise) = (encode_list(&[then]), encode_list(&[otherwise]));
     admit(rig, &[Operation::If { compares: List::new(b""), then: List::new(&then), otherwise: List::new(&otherwise) }])
 }
@@ -91,10 +91,10 @@ fn an_alarm_blocks_writes_until_it_is_cleared_and_is_part_of_snapshots() {
     let mut rig = Rig::default();
     let set = |kind, is_active| Operation::Alarm { alarm: Alarm { member: 3, kind }, is_active };
     rig.check(&[set(AlarmKind::NoSpace, true)], 1, "done");
-    assert_eq!(admit(&rig, &[put(b"k", b"")]), Err(Objection::Alarm(AlarmKind::NoSpace)));
+    assert_eq!(admit(&rig, &[put(b"k", b"")]), Err(RequestError::Alarm(AlarmKind::NoSpace)));
     assert_eq!((admit(&rig, &[DELETE]), admit(&rig, &[GET])), (Ok(()), Ok(())));
     rig.check(&[set(AlarmKind::Corrupt, true)], 1, "done");
-    assert_eq!(admit(&rig, &[DELETE]), Err(Objection::Alarm(AlarmKind::Corrupt)));
+    assert_eq!(admit(&rig, &[DELETE]), Err(RequestError::Alarm(AlarmKind::Corrupt)));
     assert_ne!(rig.store.fingerprint(), Store::default().fingerprint());
 
     let (mut copy, mut head) = (rig.store.blank(), Vec::new());

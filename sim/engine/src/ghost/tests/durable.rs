@@ -60,7 +60,7 @@ fn an_incarnation_that_is_not_durable_is_found_when_it_sends() {
             node: N1,
             nonce,
             incarnation,
-            founded: None,
+            bootstrapped: None,
             complete: false,
             genesis: 0,
             answer: true,

@@ -91,8 +91,8 @@ fn replaced() -> Play {
     play.ghost.joins(N2);
     play.opens(N2, View::ZERO, 1);
     let (nonce, incarnation) = (DiskNonce(7), Incarnation(0));
-    let (levels, founded, complete) = ((1, 1), None, true);
-    let hello = Hello { levels, node: N2, nonce, incarnation, founded, complete, genesis: 0, answer: true };
+    let (levels, bootstrapped, complete) = ((1, 1), None, true);
+    let hello = Hello { levels, node: N2, nonce, incarnation, bootstrapped, complete, genesis: 0, answer: true };
     play.sends(N2, PeerMessage::Hello(Box::new(hello)));
     play.fine();
     play

@@ -184,7 +184,7 @@ impl Play {
 
 fn identity(node: NodeId, promised: View, incarnation: u64) -> Identity {
     let (nonce, incarnation) = (DiskNonce(u128::from(node.0)), Incarnation(incarnation));
-    Identity { node, nonce, incarnation, promised, genesis: 0, founded: None, entered: None }
+    Identity { node, nonce, incarnation, promised, genesis: 0, bootstrapped: None, entered: None }
 }
 
 fn promise(view: View, entries: Vec<PromiseEntry>) -> Promise {

@@ -68,9 +68,16 @@ impl Argument for Settings {
     }
 
     fn check(&self, scenario: &Scenario, _: bool) -> Result<(), String> {
-        check::require(self.level.is_none_or(|level| (level::FIRST..=level::NEWEST).contains(&level)), || {
-            format!("a change raises the level to {} at least and {} at most", level::FIRST, level::NEWEST)
-        })?;
+        check::require(
+            self.level.is_none_or(|level| (level::FIRST_LEVEL..=level::NEWEST_LEVEL).contains(&level)),
+            || {
+                format!(
+                    "a change raises the level to {} at least and {} at most",
+                    level::FIRST_LEVEL,
+                    level::NEWEST_LEVEL
+                )
+            },
+        )?;
         let configuration = self.applied_to(&scenario.cluster)?;
         scenario.cluster.options.check_for(&configuration).map_err(|error| error.to_string())
     }

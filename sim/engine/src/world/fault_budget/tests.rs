@@ -113,7 +113,7 @@ fn a_node_outside_of_the_core_spends_nothing_of_it() {
 }
 
 #[test]
-fn a_whole_disk_is_lost_outside_of_the_core_only_and_not_before_the_founding() {
+fn a_whole_disk_is_lost_outside_of_the_core_only_and_not_before_the_bootstrap() {
     let mut budget = budget(QuorumSpec::Majority, &[1, 2]);
     assert!(budget.may_wipe(N0, true));
     assert!(!budget.may_wipe(N0, false) && !budget.may_wipe(NodeId(1), true));

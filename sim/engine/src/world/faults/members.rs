@@ -75,10 +75,10 @@ impl World {
         self.ask_to_edit(roster, &Edit { add, remove, settings, ..Edit::default() }, force);
     }
 
-    /// Gives a machine an empty disk that joins the running cluster. Returns false if no member knows the founding.
+    /// Gives a machine an empty disk that joins the running cluster. Returns false if no member knows the bootstrap.
     fn join(&mut self, id: NodeId) -> bool {
-        let founded = self.processes.iter().find_map(|process| process.node.as_ref()?.roster().founded);
-        let Some(founded) = founded else { return false };
+        let bootstrapped = self.processes.iter().find_map(|process| process.node.as_ref()?.roster().bootstrapped);
+        let Some(bootstrapped) = bootstrapped else { return false };
         if !self.crash(id, true, Some(JOINS_AFTER)) {
             let incarnation = self.processes[usize::from(id.0)].incarnation;
             self.later(Some(JOINS_AFTER), Scheduled::Start { node: id, incarnation });
@@ -90,7 +90,7 @@ impl World {
         let random = u128::from(word(0)) << 64 | u128::from(word(1));
         self.budget.joins(id);
         let configuration = &self.config.as_ref().expect("set before any node starts").configuration;
-        let actions = journal::format_to_join(id, random, configuration, founded).expect("it is the same cluster");
+        let actions = journal::format_to_join(id, random, configuration, bootstrapped).expect("it is the same cluster");
         for action in actions {
             self.budget.durable(id, &action);
             self.processes[usize::from(id.0)].disk.apply_now(action);

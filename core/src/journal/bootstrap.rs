@@ -3,7 +3,7 @@
 //! Each member of such a cluster starts with the same snapshot. If one of them had another backup, or none, their logs
 //! would begin at different places, and they would agree on nothing. So the *origin* of a restored disk, a hash of its
 //! backup, is half of the disk's nonce, and the genesis hash of its identity covers it. Members with different genesis
-//! hashes refuse each other's links, and without links they found no cluster.
+//! hashes refuse each other's links, and without links they bootstrap no cluster.
 
 use super::{Identity, identity, snapshot::Draft};
 use crate::{
@@ -23,20 +23,20 @@ pub(super) fn is_restored(genesis: u64, configuration: u64, nonce: DiskNonce) ->
     genesis == genesis_hash(configuration, nonce)
 }
 
-/// The nonce of a disk that joins a cluster that was restored from a backup. `founder` is one of its first disks.
-pub(super) fn join(founder: DiskNonce, random: u128) -> DiskNonce {
-    DiskNonce(founder.0 >> 64 << 64 | random >> 64)
+/// The nonce of a disk that joins a cluster that was restored from a backup. `initial member` is one of its first disks.
+pub(super) fn join(initial: DiskNonce, random: u128) -> DiskNonce {
+    DiskNonce(initial.0 >> 64 << 64 | random >> 64)
 }
 
-/// The disk operations that format a data directory with a state, in this order: [`Founding::begin`],
-/// [`Founding::block`] for each block, [`Founding::finish`]. Each must be durable before the next.
+/// The disk operations that format a data directory with a state, in this order: [`Bootstrapping::begin`],
+/// [`Bootstrapping::block`] for each block, [`Bootstrapping::finish`]. Each must be durable before the next.
 #[derive(Clone, Debug)]
-pub struct Founding {
+pub struct Bootstrapping {
     identity: Identity,
     draft: Draft,
 }
 
-impl Founding {
+impl Bootstrapping {
     /// Starts with the operation that creates the snapshot file. `random` tells this disk from all others with the same
     /// `origin`. The state is the one after `index`.
     pub fn begin(
@@ -53,7 +53,7 @@ impl Founding {
             incarnation: Incarnation(0),
             promised: View::ZERO,
             genesis: genesis_hash(configuration.genesis_hash(), nonce),
-            founded: None,
+            bootstrapped: None,
             entered: None,
         };
         let (draft, create) = Draft::begin(&identity, index, state_hash, block, None);
