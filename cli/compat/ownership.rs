@@ -42,7 +42,7 @@ fn root_leaves_no_files_in_the_directory_of_a_service() {
     assert_eq!(as_root("backup a.backup").0, 0);
 
     // The command that the doctor prints works for root.
-    let report = iosdb_client::driver::ask_report(cluster.client_address(1), iosdb_core::time::Span::secs(15)).unwrap();
+    let report = iosdb_client::driver::ask_report(cluster.client_address(1), iosdb_core::Span::secs(15)).unwrap();
     let pid = report.launches[&report.status.node].stop.strip_prefix("kill ").unwrap().parse().unwrap();
     rustix::process::kill_process(rustix::process::Pid::from_raw(pid).unwrap(), Signal::KILL).unwrap();
     let mut restarted = None;

@@ -10,7 +10,7 @@ use crate::{
     tools::{faketime, tool},
 };
 use iosdb_client::driver::ask_report;
-use iosdb_core::time::Span;
+use iosdb_core::Span;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::{

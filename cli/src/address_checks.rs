@@ -3,11 +3,8 @@
 use crate::{config::ClusterFile, output::notice};
 use iosdb_client::driver::{AskError, WRONG_PORT, ask};
 use iosdb_core::{
-    configuration::Change,
-    ids::NodeId,
-    membership::{Addresses, Roster},
+    Addresses, Change, NodeId, Roster, Span,
     message::{Body, ClientRequest, ClientResponse},
-    time::Span,
 };
 use iosdb_net::names::Address;
 use std::{

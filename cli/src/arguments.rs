@@ -19,7 +19,7 @@ use crate::{
 };
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand, error::ErrorKind, parser::ValueSource};
 use clap_complete::Shell;
-use iosdb_core::{ids::NodeId, spelling::nearest, time::Span};
+use iosdb_core::{NodeId, Span, nearest};
 use std::{ffi::OsString, path::PathBuf};
 
 const EXAMPLES: &str = "\

@@ -10,8 +10,7 @@ use crate::{
 use clap::Subcommand;
 use iosdb_client::{ChangeError, Changed, Operator, driver::ask};
 use iosdb_core::{
-    level,
-    membership::{Edit, EditError, Setting},
+    Edit, EditError, Setting,
     message::{Admin, ClientRequest, ClientResponse, InForce},
 };
 
@@ -86,7 +85,7 @@ impl From<ChangeError> for CommandError {
 }
 
 fn upgrade(global: &Global) -> Result<Exit, CommandError> {
-    let now = edit(global, &Edit { level: level::NEWEST_LEVEL, ..Edit::default() }, false)?.after;
+    let now = edit(global, &Edit { level: iosdb_core::NEWEST_LEVEL, ..Edit::default() }, false)?.after;
     match global.output.unwrap_or(Format::Simple) {
         Format::Json => line(serde_json::json!({ "level": now.level, "epoch": now.in_force.epoch.0 }))?,
         Format::Simple | Format::Table | Format::Wide => line(format_args!("the cluster has level {}", now.level))?,

@@ -8,11 +8,10 @@ use crate::{
 use bytes::Bytes;
 use iosdb_client::driver::{Driver, WRONG_PORT, ask};
 use iosdb_core::{
+    Revision, Span,
     client::{Ask, ClientOptions, OperationId, Outcome},
-    ids::Revision,
     message::{Body, ClientRequest, ReadMode},
     service::Access,
-    time::Span,
 };
 use iosdb_net::names;
 use std::{

@@ -13,7 +13,7 @@ use crate::{
     signals, temp_dir,
 };
 use clap::Args;
-use iosdb_core::ids::NodeId;
+use iosdb_core::NodeId;
 use iosdb_harness::{LocalCluster, Member, describe_exit};
 use iosdb_server::{Directory, DirectoryError, Owner};
 use rustix::process::Pid;

@@ -17,9 +17,8 @@ use crate::{
 use Check::{Compare, Own};
 use advice::{Advice, replace, replace_in_words, restart, start};
 use iosdb_core::{
-    ids::NodeId,
+    NodeId, Span,
     message::{Refusal, Report, Role, Status, Storage},
-    time::Span,
 };
 use iosdb_server::conditions::{self, Condition, LAG_MAX, names, unreachable_peers};
 

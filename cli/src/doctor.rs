@@ -9,7 +9,7 @@ use crate::{
     output::{format_span, line},
     recover::advice::lost_quorum,
 };
-use iosdb_core::time::Span;
+use iosdb_core::Span;
 use iosdb_server::conditions::{COMMITS_STALLED, NO_LEADER};
 use serde_json::{Value, json};
 

@@ -1,9 +1,8 @@
 //! Exit codes, and errors as users read them: one number for scripts, one sentence on stderr.
 
 use iosdb_core::{
-    OpenError,
+    Fault, OpenError,
     client::{WhyNotDone, WhyUnknown},
-    interface::Fault,
     message::{LinkRefusal, Refusal},
 };
 use iosdb_harness::LaunchError;
@@ -142,7 +141,7 @@ impl fmt::Display for CommandError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use iosdb_core::ids::NodeId;
+    use iosdb_core::NodeId;
 
     #[test]
     fn no_answer_and_a_refusal_have_different_exit_codes() {

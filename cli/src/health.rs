@@ -9,8 +9,8 @@ use crate::{
 };
 use iosdb_client::driver::ask_member;
 use iosdb_core::{
+    Span,
     message::{Body, ClientRequest, ClientResponse},
-    time::Span,
 };
 use iosdb_net::clock::{Clock, until};
 use serde_json::{Value, json};
@@ -231,7 +231,7 @@ impl Line {
 mod tests {
     use super::*;
     use crate::diagnosis::sample::{member, silent};
-    use iosdb_core::ids::Index;
+    use iosdb_core::Index;
 
     #[test]
     fn each_line_names_a_member_and_why_it_is_unhealthy() {

@@ -10,12 +10,10 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    ids::{Digest, Index},
-    interface::{FileId, ReadDisk},
+    Digest, FileId, Index, JournalOptions, ReadDisk,
     journal::{
         Extent, Fact, Identity, Journal, JournalError, Recovered, Unsealed, contents, damaged_slots, identity_of,
     },
-    options::JournalOptions,
 };
 use iosdb_server::{Directory, ServerError};
 use serde_json::{Value, json};

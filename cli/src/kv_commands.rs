@@ -19,11 +19,7 @@ use crate::{
 };
 use arguments::{Delete, Etcd, KvCommand, List};
 use bytes::Bytes;
-use iosdb_core::{
-    ids::{LeaseId, Revision},
-    service::Access,
-    time::Span,
-};
+use iosdb_core::{LeaseId, Revision, Span, service::Access};
 use iosdb_store as store;
 use iosdb_store::{
     Attach, BadRequest, Brief, Keys, Limits, Metadata, Operation, OperationReply, Pair, Part, Put, Range, Reply,

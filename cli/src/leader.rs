@@ -9,7 +9,7 @@ use crate::{
 };
 use iosdb_client::driver::{AskError, ask, ask_member, find_cluster};
 use iosdb_core::{
-    ids::NodeId,
+    NodeId,
     message::{Body, ClientRequest, ClientResponse, Refusal},
 };
 use std::collections::VecDeque;

@@ -11,11 +11,7 @@ use crate::{
 use clap::{ArgGroup, Args, Subcommand};
 use iosdb_client::{ChangeError, Changed, Operator, driver::ask_status};
 use iosdb_core::{
-    ids::{DiskNonce, Index, NodeId, NodeSet},
-    membership::{Addresses, Disk, Edit, Roster, Setting},
-    message::Role,
-    quorum::QuorumSpec,
-    time::Span,
+    Addresses, Disk, DiskNonce, Edit, Index, NodeId, NodeSet, QuorumSpec, Roster, Setting, Span, message::Role,
 };
 use std::{collections::BTreeMap, fmt::Display};
 

@@ -9,9 +9,8 @@ use crate::{
 };
 use iosdb_client::driver::{AskError, WRONG_PORT, ask};
 use iosdb_core::{
-    ids::{ClusterId, Epoch, NodeId},
+    ClusterId, Epoch, NodeId, Span, Time,
     message::{Admin, ClientRequest, ClientResponse, Launch, Report, Role, Status, is_address},
-    time::{Span, Time},
 };
 use iosdb_net::{
     clock::{Clock, unix_ns},

@@ -2,9 +2,8 @@
 
 use clap::{Arg, Args, ValueEnum};
 use iosdb_core::{
-    ids::NodeId,
+    NodeId, Span,
     message::{ReadMode, check_address},
-    time::Span,
     units,
 };
 use iosdb_store::{TTL_MAX, TTL_MIN};

@@ -10,7 +10,7 @@ use crate::{
     exit::{CommandError, Exit},
     nonblocking_output,
 };
-use iosdb_core::time::Span;
+use iosdb_core::Span;
 use std::{
     borrow::Cow,
     fmt::Display,

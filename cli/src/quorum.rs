@@ -6,10 +6,7 @@ use crate::{
     output::{columns, data, line},
 };
 use clap::Args;
-use iosdb_core::{
-    ids::{NodeId, NodeSet},
-    quorum::{QuorumSpec, QuorumSystem},
-};
+use iosdb_core::{NodeId, NodeSet, QuorumSpec, QuorumSystem};
 use serde_json::{Value, json};
 
 #[derive(Args, Clone, Debug)]

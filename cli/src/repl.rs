@@ -16,7 +16,7 @@ use crate::{
 use bytes::Bytes;
 use clap::CommandFactory;
 use completion::LineHelper;
-use iosdb_core::{service::Access, time::Span};
+use iosdb_core::{Span, service::Access};
 use iosdb_store::{
     split_rewrites,
     text::{self, VERBS, Verb},

@@ -14,7 +14,7 @@ use crate::{
     shell_commands::{absolute_text, as_user, find_listener, own_command, quoted},
     signals,
 };
-use iosdb_core::{ids::NodeId, interface::Fault};
+use iosdb_core::{Fault, NodeId};
 use iosdb_net::ListenError;
 use iosdb_server::{
     ClientPorts, Directory, DirectoryError, End, Server, ServerConfig, ServerError, Stopper, memory_limit,

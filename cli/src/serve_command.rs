@@ -7,7 +7,7 @@ use crate::{
     config::{self, Listen},
     shell_commands::{absolute_text, machine, program, quoted},
 };
-use iosdb_core::{ids::NodeId, message::Launch};
+use iosdb_core::{NodeId, message::Launch};
 use std::{env, fs, path::Path};
 
 /// The arguments of `ios serve` that a restart needs. `--init` is not among them: it is for the first start only.

@@ -7,7 +7,7 @@ use crate::{
     options::{Format, Global},
     output::{columns, data, format_span, line},
 };
-use iosdb_core::{ids::Index, message::Report};
+use iosdb_core::{Index, message::Report};
 use serde_json::{Value, json};
 
 pub fn run(global: &Global) -> Result<Exit, CommandError> {
@@ -168,7 +168,7 @@ mod tests {
     use super::*;
     use crate::diagnosis::sample::{member, silent};
     use expect_test::expect;
-    use iosdb_core::ids::{NodeId, View};
+    use iosdb_core::{NodeId, View};
 
     fn judge(members: &[Member]) -> Exit {
         verdict(members, &diagnose(members))

@@ -8,7 +8,7 @@ use crate::{
 };
 use iosdb_client::driver::ask;
 use iosdb_core::{
-    ids::NodeId,
+    NodeId,
     message::{Admin, Body, ClientRequest, ClientResponse, Refusal},
 };
 

@@ -84,15 +84,15 @@ pub enum Command<P = Bytes> {
 
 /// The error for bytes that are not a valid batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct BadBatch;
+pub struct BatchError;
 
-impl fmt::Display for BadBatch {
+impl fmt::Display for BatchError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("the bytes are not a batch")
     }
 }
 
-impl core::error::Error for BadBatch {}
+impl core::error::Error for BatchError {}
 
 const NOOP: u8 = 0;
 const CLIENT: u8 = 2;
@@ -194,8 +194,8 @@ impl Batch {
     }
 
     /// Checks that `bytes` are exactly one batch. All batches from peers and disks go through here.
-    pub fn decode(bytes: Bytes) -> Result<Self, BadBatch> {
-        if is_batch(&bytes) { Ok(Self::from_checked(bytes)) } else { Err(BadBatch) }
+    pub fn decode(bytes: Bytes) -> Result<Self, BatchError> {
+        if is_batch(&bytes) { Ok(Self::from_checked(bytes)) } else { Err(BatchError) }
     }
 
     /// Whether `bytes` are exactly the batch with this digest.
@@ -284,9 +284,9 @@ impl Batch {
 }
 
 impl TryFrom<Bytes> for Batch {
-    type Error = BadBatch;
+    type Error = BatchError;
 
-    fn try_from(bytes: Bytes) -> Result<Self, BadBatch> {
+    fn try_from(bytes: Bytes) -> Result<Self, BatchError> {
         Self::decode(bytes)
     }
 }
@@ -576,7 +576,7 @@ mod tests {
             assert_eq!(change.level(), level);
             let mut later = change.bytes().to_vec();
             later[1] += 3;
-            assert_eq!(Batch::decode(Bytes::from(later)), Err(BadBatch), "of a version that this program lacks");
+            assert_eq!(Batch::decode(Bytes::from(later)), Err(BatchError), "of a version that this program lacks");
         }
         assert_eq!(batch().changes_to(), None);
     }
@@ -587,11 +587,11 @@ mod tests {
         for whole in [batch(), settings, members, Batch::noop()] {
             let bytes = whole.bytes();
             for end in 0..bytes.len() {
-                assert_eq!(Batch::decode(bytes.slice(..end)), Err(BadBatch), "prefix of {end}");
+                assert_eq!(Batch::decode(bytes.slice(..end)), Err(BatchError), "prefix of {end}");
             }
             let mut longer = bytes.to_vec();
             longer.push(0);
-            assert_eq!(Batch::decode(Bytes::from(longer)), Err(BadBatch));
+            assert_eq!(Batch::decode(Bytes::from(longer)), Err(BatchError));
         }
     }
 }

@@ -83,25 +83,25 @@ impl fmt::Display for Lease {
 
 /// The error for text that is not a lease.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct NoLease(String);
+pub struct LeaseConfigError(String);
 
-impl fmt::Display for NoLease {
+impl fmt::Display for LeaseConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "\"{}\" is not a lease, such as 300ms/500ppm", self.0)
     }
 }
 
-impl core::error::Error for NoLease {}
+impl core::error::Error for LeaseConfigError {}
 
 impl FromStr for Lease {
-    type Err = NoLease;
+    type Err = LeaseConfigError;
 
-    fn from_str(text: &str) -> Result<Self, NoLease> {
+    fn from_str(text: &str) -> Result<Self, LeaseConfigError> {
         let parts = text.strip_suffix("ppm").and_then(|text| text.split_once('/'));
         let lease = parts.and_then(|(duration, ppm)| {
             Some(Lease { duration: crate::units::duration(duration).ok()?, clock_error_ppm: ppm.parse().ok()? })
         });
-        lease.ok_or_else(|| NoLease(text.to_string()))
+        lease.ok_or_else(|| LeaseConfigError(text.to_string()))
     }
 }
 
@@ -398,7 +398,7 @@ mod tests {
             assert!(real(more, -error) > real(lease.duration, error), "{text}: it could be relied on for longer");
         }
         for text in ["300ms", "300ms/500", "300/5ppm", "/5ppm", "1s/-1ppm", "off"] {
-            assert_eq!(text.parse::<Lease>(), Err(NoLease(text.to_string())));
+            assert_eq!(text.parse::<Lease>(), Err(LeaseConfigError(text.to_string())));
         }
     }
 

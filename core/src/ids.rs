@@ -16,22 +16,22 @@ impl NodeId {
 
 /// The error for a number that is too large for a [`NodeId`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct BadNodeId(pub u8);
+pub struct ParseNodeIdError(pub u8);
 
-impl fmt::Display for BadNodeId {
+impl fmt::Display for ParseNodeIdError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "node id {}: ids go from 0 to {}", self.0, NodeId::LIMIT - 1)
     }
 }
 
-impl core::error::Error for BadNodeId {}
+impl core::error::Error for ParseNodeIdError {}
 
 /// Ids from peers, clients and disks are checked here, because sets and tables rely on the limit.
 impl TryFrom<u8> for NodeId {
-    type Error = BadNodeId;
+    type Error = ParseNodeIdError;
 
-    fn try_from(id: u8) -> Result<Self, BadNodeId> {
-        if id < Self::LIMIT { Ok(NodeId(id)) } else { Err(BadNodeId(id)) }
+    fn try_from(id: u8) -> Result<Self, ParseNodeIdError> {
+        if id < Self::LIMIT { Ok(NodeId(id)) } else { Err(ParseNodeIdError(id)) }
     }
 }
 

@@ -31,33 +31,60 @@ extern crate std;
 
 mod address;
 pub mod backup;
-pub mod batch;
-pub mod caller;
+mod batch;
+mod caller;
 pub mod client;
-pub mod configuration;
-pub mod histogram;
-pub mod history;
-pub mod ids;
-pub mod interface;
+mod configuration;
+mod histogram;
+mod history;
+mod ids;
+mod interface;
 pub mod journal;
-pub mod level;
-pub mod membership;
+mod level;
+mod membership;
 pub mod message;
-pub mod node;
-pub mod options;
-pub mod quorum;
-pub mod ram_cluster;
-pub mod ram_disk;
+mod node;
+mod options;
+mod quorum;
+mod ram_cluster;
+mod ram_disk;
 pub mod recover;
-pub mod replica;
-pub mod send_window;
+mod replica;
+mod send_window;
 pub mod service;
-pub mod spelling;
+mod spelling;
 mod text;
-pub mod time;
+mod time;
 pub mod units;
 pub mod wire;
 
+pub use batch::{Batch, BatchBuilder, BatchError, Command, LARGE, REQUEST_OVERHEAD, Stamp};
+pub use caller::{Caller, CallerRef, UserNameError};
+pub use configuration::{
+    Change, Configuration, ConfigurationDraft, ConfigurationError, HISTORY_BYTES, Lease, LeaseConfigError, WINDOW_MAX,
+};
+pub use histogram::{Histogram, Latencies};
+pub use history::{ConfigurationHistory, Stretch};
+pub use ids::{
+    ClusterId, ConnectionId, Digest, DiskNonce, Epoch, Incarnation, Index, LeaseId, NodeId, NodeSet, OpId,
+    ParseNodeIdError, Revision, Sequence, SessionId, View,
+};
+pub use interface::{
+    CloseReason, DiskAction, DiskError, DiskResult, Fault, FileId, Ignored, Input, Learned, Note, Output, ReadDisk,
+    StepDown, Timer,
+};
+pub use level::{FIRST_LEVEL, NEWEST_LEVEL};
+pub use membership::{Addresses, Disk, Edit, EditError, Progress, Roster, Setting};
 pub use node::{Node, OpenError};
-pub use options::NodeConfig;
-pub use ram_cluster::RamCluster;
+pub use options::{
+    Delegate, JournalOptions, NodeConfig, OptionError, Options, Participant, Persistence, Seal, Thrifty,
+};
+pub use quorum::{MEMBERS_MAX, QuorumError, QuorumSpec, QuorumSystem};
+pub use ram_cluster::{Envelope, RamCluster, RamMember, Step, StepObserver};
+pub use ram_disk::{InstantDisk, RamDisk};
+pub use replica::Replica;
+pub use replica::admission::{Request, Waiter};
+pub use replica::leader::STAMP_STEP_MAX;
+pub use replica::turn::Turn;
+pub use spelling::nearest;
+pub use time::{ParseSpanError, Span, Time};

@@ -224,20 +224,20 @@ impl Default for Options {
 
 /// An option with an invalid value.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct BadOption {
+pub struct OptionError {
     /// The name as in `ios.toml`.
     pub name: &'static str,
     /// The rule that the value must follow.
     pub why: &'static str,
 }
 
-impl fmt::Display for BadOption {
+impl fmt::Display for OptionError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "option {}: {}", self.name, self.why)
     }
 }
 
-impl core::error::Error for BadOption {}
+impl core::error::Error for OptionError {}
 
 impl Options {
     /// Whether a leader ever asks some members before others, so that it needs their latency.
@@ -252,7 +252,7 @@ impl Options {
     }
 
     /// Checks every value against its bounds.
-    pub fn check(&self) -> Result<(), BadOption> {
+    pub fn check(&self) -> Result<(), OptionError> {
         let rules = [
             ("heartbeat", self.heartbeat > Span::ZERO, "must be longer than zero"),
             (
@@ -295,7 +295,7 @@ impl Options {
             ),
         ];
         match rules.into_iter().find(|(_, holds, _)| !holds) {
-            Some((name, _, why)) => Err(BadOption { name, why }),
+            Some((name, _, why)) => Err(OptionError { name, why }),
             None => Ok(()),
         }
     }
@@ -308,10 +308,10 @@ impl Options {
     }
 
     /// Checks the values against the cluster-wide configuration.
-    pub fn check_for(&self, configuration: &Configuration) -> Result<(), BadOption> {
+    pub fn check_for(&self, configuration: &Configuration) -> Result<(), OptionError> {
         if self.heartbeat_for(configuration) != self.heartbeat {
             let why = "must be so short that a lease is renewed before it lapses";
-            return Err(BadOption { name: "heartbeat", why });
+            return Err(OptionError { name: "heartbeat", why });
         }
         Ok(())
     }

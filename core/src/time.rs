@@ -139,24 +139,24 @@ impl fmt::Debug for Time {
 
 /// The error for text that is not a duration.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct BadSpan;
+pub struct ParseSpanError;
 
-impl fmt::Display for BadSpan {
+impl fmt::Display for ParseSpanError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a length of time is a whole number and a unit, such as 50ms; units are s, ms, us, ns")
     }
 }
 
-impl core::error::Error for BadSpan {}
+impl core::error::Error for ParseSpanError {}
 
 impl FromStr for Span {
-    type Err = BadSpan;
-    fn from_str(text: &str) -> Result<Span, BadSpan> {
+    type Err = ParseSpanError;
+    fn from_str(text: &str) -> Result<Span, ParseSpanError> {
         let digits = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();
         let (number, name) = text.split_at(digits);
-        let number: u64 = number.parse().map_err(|_| BadSpan)?;
-        let (_, unit) = UNITS.into_iter().find(|(unit_name, _)| *unit_name == name).ok_or(BadSpan)?;
-        number.checked_mul(unit).map(Span).ok_or(BadSpan)
+        let number: u64 = number.parse().map_err(|_| ParseSpanError)?;
+        let (_, unit) = UNITS.into_iter().find(|(unit_name, _)| *unit_name == name).ok_or(ParseSpanError)?;
+        number.checked_mul(unit).map(Span).ok_or(ParseSpanError)
     }
 }
 
@@ -178,7 +178,7 @@ mod tests {
             assert_eq!(text.parse(), Ok(span));
         }
         for bad in ["", "5", "ms", "-1ms", "1.5s", "5m", "99999999999999999999s", "18446744073709551615s"] {
-            assert_eq!(bad.parse::<Span>(), Err(BadSpan), "{bad}");
+            assert_eq!(bad.parse::<Span>(), Err(ParseSpanError), "{bad}");
         }
     }
 }

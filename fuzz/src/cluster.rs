@@ -2,13 +2,8 @@
 
 use crate::directory::Directory;
 use iosdb_core::{
-    NodeConfig, RamCluster,
-    configuration::{Configuration, ConfigurationDraft},
-    ids::{NodeId, NodeSet},
-    interface::{DiskAction, DiskResult, Output},
-    options::{JournalOptions, Options, Seal},
-    ram_cluster::{Envelope, Step, StepObserver},
-    ram_disk::InstantDisk,
+    Configuration, ConfigurationDraft, DiskAction, DiskResult, Envelope, InstantDisk, JournalOptions, NodeConfig,
+    NodeId, NodeSet, Options, Output, RamCluster, Seal, Step, StepObserver,
     wire::{Encoder, Framed, decode_frame},
 };
 use iosdb_store::Store;

@@ -18,12 +18,9 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    configuration::{Change, ConfigurationDraft},
-    ids::{ConnectionId, DiskNonce, Epoch, NodeId, Revision, Sequence, SessionId},
-    interface::Input,
+    Change, ConfigurationDraft, ConnectionId, DiskNonce, Epoch, Input, NodeId, Revision, Seal, Sequence, SessionId,
+    Span,
     message::{Admin, Body, ClientRequest, ReadMode},
-    options::Seal,
-    time::Span,
     wire::{Encoder, Framed, decode_frame},
 };
 use iosdb_store::{Keys, Operation, Watch};

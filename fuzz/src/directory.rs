@@ -9,7 +9,7 @@
 //! ```
 //! All integers are little-endian. Values out of range are clamped; an unknown step ends the list.
 
-use iosdb_core::interface::{DiskAction, DiskError, DiskResult, FileId, ReadDisk};
+use iosdb_core::{DiskAction, DiskError, DiskResult, FileId, ReadDisk};
 use std::{collections::BTreeMap, ops::Range};
 
 /// Maximum size of a file in an input, in bytes.

@@ -4,11 +4,9 @@
 use bytes::Bytes;
 use http::Response;
 use iosdb_core::{
-    ids::{ClusterId, ConnectionId, Incarnation, Index, NodeId, Revision, SessionId, View},
-    interface::Input,
+    ClusterId, ConnectionId, Incarnation, Index, Input, NodeId, Revision, SessionId, Span, Time, View,
     message::{Body, ClientRequest, ClientResponse, ReadMode, Role, Status},
     service::{Access, Applied, Service},
-    time::{Span, Time},
 };
 use iosdb_gateway::{
     Gateway, Limits, MemberStatus,

@@ -2,13 +2,12 @@
 
 use bytes::Bytes;
 use iosdb_core::{
-    batch::{Batch, BatchBuilder, Command, Stamp},
-    ids::{ClusterId, Digest, DiskNonce, Incarnation, Index, NodeId, Revision, Sequence, SessionId, View},
+    Batch, BatchBuilder, ClusterId, Command, Digest, DiskNonce, Incarnation, Index, NodeId, Revision, Sequence,
+    SessionId, Span, Stamp, Time, View,
     message::{
         Body, ClientRequest, ClientResponse, ClusterFacts, Hello, PeerMessage, Promise, PromiseEntry, ReadMode,
         Refusal, RequestKey, Role, Status, Unknown,
     },
-    time::{Span, Time},
     wire::{
         Encoder, FrameError, FrameReader, Framed, HEAD_LEN, LinkReader, MAGIC, Piece, Received, SmallPayloads, VERSION,
         checksum, decode_frame,

@@ -6,14 +6,10 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    NodeConfig, OpenError,
-    batch::{Batch, BatchBuilder, Command, Stamp},
-    ids::{DiskNonce, Index, NodeId, Sequence, SessionId, View},
-    interface::{DiskResult, FileId, Output},
+    Batch, BatchBuilder, Command, DiskNonce, DiskResult, FileId, Index, NodeConfig, NodeId, OpenError, Output, Seal,
+    Sequence, SessionId, Span, Stamp, Time, View,
     journal::{self, Journal, JournalError, Record, Recovered},
     message::{Body, ClientRequest},
-    options::Seal,
-    time::{Span, Time},
 };
 use iosdb_store::Operation;
 

@@ -2,9 +2,8 @@
 
 use bytes::Bytes;
 use iosdb_core::{
-    ids::{Index, Revision},
+    Index, Revision, Time,
     service::{Access, Applied, RequestError, Service},
-    time::Time,
 };
 use iosdb_store::{Keys, Operation, Range, Reply, Store, Transaction, text};
 use std::str::from_utf8;

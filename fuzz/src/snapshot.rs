@@ -3,16 +3,8 @@
 use crate::cluster::config;
 use bytes::Bytes;
 use iosdb_core::{
-    batch::{BatchBuilder, Command, Stamp},
-    configuration::Configuration,
-    history::ConfigurationHistory,
-    ids::{Index, Sequence, SessionId},
-    options::Seal,
-    service::{
-        Machine,
-        snapshot::{BadSnapshot, Restorer, Snapshotter},
-    },
-    time::Time,
+    BatchBuilder, Command, Configuration, ConfigurationHistory, Index, Seal, Sequence, SessionId, Stamp, Time,
+    service::{Machine, Restorer, SnapshotError, Snapshotter},
 };
 use iosdb_store::{Operation, Store};
 
@@ -49,7 +41,7 @@ fn restore<'a>(
     index: u64,
     state_hash: u64,
     pieces: impl IntoIterator<Item = &'a [u8]>,
-) -> Result<Machine<Store>, BadSnapshot> {
+) -> Result<Machine<Store>, SnapshotError> {
     let mut restorer = Restorer::begin(&blank(), &genesis());
     for piece in pieces {
         restorer.take(piece)?;

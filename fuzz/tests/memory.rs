@@ -11,10 +11,8 @@ mod clusters;
 use bytes::Bytes;
 use clusters::{NodeCluster, ReplicaCluster};
 use iosdb_core::{
-    batch::{Batch, BatchBuilder, Command, Stamp},
-    ids::{Index, NodeId, Sequence, SessionId, View},
+    Batch, BatchBuilder, Command, Index, NodeId, Sequence, SessionId, Span, Stamp, Time, View,
     message::{Body, ClientRequest, PeerMessage},
-    time::{Span, Time},
     wire::{Encoder, FrameReader, Framed, HEAD_LEN, MAGIC, SmallPayloads, VERSION, checksum},
 };
 use std::{

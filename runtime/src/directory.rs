@@ -28,9 +28,7 @@ pub use owner::Owner;
 
 use formatting::Step;
 use iosdb_core::{
-    configuration::Configuration,
-    ids::NodeId,
-    interface::{DiskError, FileId, ReadDisk},
+    Configuration, DiskError, FileId, NodeId, ReadDisk,
     journal::{Identity, identity_of, is_unfinished},
     recover::identity_in,
 };

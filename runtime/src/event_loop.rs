@@ -26,12 +26,9 @@ use crate::{
     source::Source,
 };
 use iosdb_core::{
-    Node,
-    ids::OpId,
-    interface::{DiskAction, Fault, Input, Note, Output},
+    DiskAction, Fault, Input, Node, Note, OpId, Output, Span, Time,
     message::{ClientResponse, Host, Refusal, Report},
     service::Service,
-    time::{Span, Time},
     wire::Encoder,
 };
 use iosdb_net::{

@@ -8,10 +8,8 @@ use crate::{
     metrics::{Counter, Registry, seconds},
 };
 use iosdb_core::{
-    ids::NodeId,
-    interface::{Note, Output},
+    NodeId, Note, Output, Time,
     message::{Filled, Host, PeerMessage, Storage},
-    time::Time,
 };
 use iosdb_net::{
     clock::{process_processor_time, unix_ns},
@@ -274,7 +272,7 @@ fn number(text: &str, name: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use iosdb_core::time::Span;
+    use iosdb_core::Span;
 
     #[test]
     fn reported_facts_are_plausible() {

@@ -1,11 +1,7 @@
 //! Counts and logs the trace events ([`Note`]) of a node, each kind at a level that fits its frequency.
 
 use crate::metrics::{Counter, Registry};
-use iosdb_core::{
-    ids::NodeId,
-    interface::Note,
-    time::{Span, Time},
-};
+use iosdb_core::{NodeId, Note, Span, Time};
 use iosdb_net::LogLimiter;
 use std::{collections::BTreeMap, sync::atomic::Ordering};
 
@@ -225,7 +221,7 @@ fn log(note: &Note, votes: bool) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use iosdb_core::{interface::Ignored, message::LinkRefusal, time::Span};
+    use iosdb_core::{Ignored, Span, message::LinkRefusal};
 
     #[test]
     fn events_for_operators_are_rate_limited_for_each_member() {

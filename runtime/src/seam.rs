@@ -8,8 +8,7 @@
 //! be at least as recent as the replies that were delivered before it.
 
 use iosdb_core::{
-    histogram::Latencies,
-    interface::{Input, Output},
+    Input, Latencies, Output,
     message::{Certificate, Filled, Refusals, Report},
 };
 pub(crate) use iosdb_gateway::MemberStatus;

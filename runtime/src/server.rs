@@ -16,16 +16,11 @@ use crate::{
     source::Source,
 };
 use iosdb_core::{
-    Node, NodeConfig, OpenError,
+    Addresses, Configuration, ConfigurationDraft, DiskAction, DiskNonce, FileId, Node, NodeConfig, NodeId, OpenError,
+    Options, Roster, Time,
     backup::{Origin, Restoration, RestoredLeases, clock_number},
-    configuration::{Configuration, ConfigurationDraft},
-    ids::{DiskNonce, NodeId},
-    interface::{DiskAction, FileId},
     journal,
-    membership::{Addresses, Roster},
-    options::{self, Options},
     service::{self, Service},
-    time::Time,
 };
 use iosdb_gateway::{Gateway, Limits, Scope, browsers::Names};
 use iosdb_net::{
@@ -219,7 +214,7 @@ fn open<S: Service + Send>(
     let metrics = Registry::default();
     host_info::declare_process_metrics(&metrics);
     let mut clients = client_side(config, limits, !seed, &metrics);
-    let forgetful = config.options.journal.persistence == options::Persistence::None;
+    let forgetful = config.options.journal.persistence == iosdb_core::Persistence::None;
     let host_info = HostInfo {
         machine: Machine::watch(&config.data).map_err(system("start a thread"))?,
         durable: !forgetful && config.persistence != Persistence::None,

@@ -10,12 +10,7 @@
 //! The core reports the waiting times, and the event loop measures the computation. Lines are rate-limited and say how
 //! many were suppressed: a slow disk makes all requests slow, and the log is usually on that disk.
 
-use iosdb_core::{
-    caller::Caller,
-    ids::Index,
-    interface::Note,
-    time::{Span, Time},
-};
+use iosdb_core::{Caller, Index, Note, Span, Time};
 use iosdb_net::LogLimiter;
 
 /// Logs slow requests, rate-limited.

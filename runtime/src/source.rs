@@ -1,6 +1,6 @@
 //! The sources of events in a member's poll, and their tokens.
 
-use iosdb_core::ids::ConnectionId;
+use iosdb_core::ConnectionId;
 use mio::Token;
 
 /// What a poll token stands for. Connections are numbered by slab keys, which are never reused.

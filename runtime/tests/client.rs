@@ -3,13 +3,9 @@
 use bytes::Bytes;
 use iosdb_client::driver::{Completion, Driver, DriverOptions};
 use iosdb_core::{
+    Addresses, Configuration, ConfigurationDraft, NodeId, Options, Span,
     client::{ClientOptions, OperationId, Outcome},
-    configuration::{Configuration, ConfigurationDraft},
-    ids::NodeId,
-    membership::Addresses,
-    options::Options,
     service::Access,
-    time::Span,
 };
 use iosdb_net::random;
 use iosdb_server::{ClientLimits, ClientPorts, Persistence, Server, ServerConfig};

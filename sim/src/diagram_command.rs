@@ -2,7 +2,7 @@
 
 use crate::source::SeedArgs;
 use clap::Args;
-use iosdb_core::time::Span;
+use iosdb_core::Span;
 use iosdb_sim::{
     Trail,
     internals::{

@@ -305,7 +305,7 @@ pub fn never_met(reports: &[Summary]) -> Vec<(String, &'static str)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use iosdb_core::time::Time;
+    use iosdb_core::Time;
     use iosdb_sim::{
         Violation,
         internals::{Runner, against_expectation, idle_part, scenario::Expect, sweep::Sweep, world::Moment},

@@ -9,7 +9,7 @@ use crate::study::{
 };
 use clap::Args;
 use indicatif::ProgressBar;
-use iosdb_core::time::Span;
+use iosdb_core::Span;
 use iosdb_sim::internals::scenario::parse;
 use std::{
     fs,

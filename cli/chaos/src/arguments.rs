@@ -3,7 +3,7 @@
 use crate::plan::{Faults, parse_faults};
 use clap::Args;
 use iosdb::options::span;
-use iosdb_core::time::Span;
+use iosdb_core::Span;
 use std::path::PathBuf;
 
 /// The longest run. The history of the clients stays in memory until it is checked.

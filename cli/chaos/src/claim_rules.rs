@@ -6,10 +6,7 @@
 
 use iosdb_checker::history::LeftOut;
 use iosdb_client::Change;
-use iosdb_core::{
-    ids::Revision,
-    time::{Span, Time},
-};
+use iosdb_core::{Revision, Span, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The keys of the lock's queue.

@@ -7,7 +7,7 @@
 use crate::claim_rules::{GUARDED, LEASED, LOCK, LeaseUse, Records, Turn};
 use iosdb::exit::CommandError;
 use iosdb_client::{Fence, LockGuard, Operation, Store, StoreError, Transaction, WhyNotDone};
-use iosdb_core::{ids::LeaseId, time::Span};
+use iosdb_core::{LeaseId, Span};
 use iosdb_net::clock::{Clock, until};
 use rand::Rng;
 use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};

@@ -11,9 +11,8 @@ use crate::{
 };
 use iosdb_client::driver::ask;
 use iosdb_core::{
-    ids::NodeId,
+    NodeId, Span, Time,
     message::{Admin, ClientRequest, Role},
-    time::{Span, Time},
 };
 use rand::Rng;
 use std::{

@@ -9,7 +9,7 @@ use crate::{
     test_cluster::{RECOVERY_TIMEOUT, TestCluster, no_effect, took_effect},
 };
 use iosdb::{exit::Exit, problems};
-use iosdb_core::time::Span;
+use iosdb_core::Span;
 use rand::{Rng, seq::SliceRandom};
 use std::{fs, path::Path};
 

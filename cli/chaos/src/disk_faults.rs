@@ -9,7 +9,7 @@ use crate::{
     test_cluster::{ANSWER_TIMEOUT, TestCluster, no_effect, skipped, took_effect},
 };
 use iosdb::exit::Exit;
-use iosdb_core::time::Span;
+use iosdb_core::Span;
 use rand::seq::IndexedRandom;
 use std::{
     fs::{self, File},

@@ -1,6 +1,6 @@
 //! The longest time without an answer to any client.
 
-use iosdb_core::time::{Span, Time};
+use iosdb_core::{Span, Time};
 
 /// Tracks the time between consecutive answers of all clients together.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

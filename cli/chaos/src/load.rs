@@ -17,9 +17,9 @@ use iosdb_checker::history::{
 };
 use iosdb_client::driver::Driver;
 use iosdb_core::{
+    Span, Time,
     client::{Ask, ClientOptions, Outcome},
     message::ReadMode,
-    time::{Span, Time},
 };
 use iosdb_net::clock::{Clock, until};
 use rand::Rng;

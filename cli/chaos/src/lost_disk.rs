@@ -7,9 +7,8 @@ use crate::{
 };
 use iosdb_client::driver::ask;
 use iosdb_core::{
-    ids::{DiskNonce, NodeId},
+    DiskNonce, NodeId, Span,
     message::{Admin, ClientRequest, ClientResponse},
-    time::Span,
 };
 use iosdb_harness::Member;
 use iosdb_server::Directory;

@@ -5,7 +5,7 @@ use crate::{
     relay::{Delivery, LinkConditions},
     test_cluster::{TestCluster, no_effect, took_effect},
 };
-use iosdb_core::time::Span;
+use iosdb_core::Span;
 use rand::{Rng, seq::SliceRandom};
 
 /// Shortest and longest duration of a network fault.

@@ -1,6 +1,6 @@
 //! The faults and their order: each cycle has every fault once, shuffled by the seed.
 
-use iosdb_core::spelling::nearest;
+use iosdb_core::nearest;
 use rand::seq::SliceRandom;
 use rand_chacha::ChaCha8Rng;
 use std::fmt;

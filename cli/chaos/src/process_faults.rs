@@ -4,7 +4,7 @@ use crate::{
     outcome::{FaultOutcome, RunError},
     test_cluster::{TestCluster, took_effect},
 };
-use iosdb_core::time::Span;
+use iosdb_core::Span;
 use rustix::process::Signal;
 use std::os::unix::process::ExitStatusExt;
 

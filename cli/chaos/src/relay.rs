@@ -14,7 +14,7 @@
 //! slows the sender down. With a bandwidth, the proxy reads no faster than that: like a real link, it buffers only a
 //! little ([`RECEIVE_BUFFER`]), and the rest waits at the sender.
 
-use iosdb_core::time::{Span, Time};
+use iosdb_core::{Span, Time};
 use iosdb_net::clock::{Clock, until};
 use rand::Rng;
 use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};

@@ -7,7 +7,7 @@ use iosdb::{
     output::{columns, data, line},
 };
 use iosdb_checker::{Verdict, check, history::History};
-use iosdb_core::time::{Span, Time};
+use iosdb_core::{Span, Time};
 use serde_json::{Value, json};
 use std::path::PathBuf;
 

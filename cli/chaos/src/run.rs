@@ -20,7 +20,7 @@ use iosdb::{
     signals::stop_flag,
     temp_dir,
 };
-use iosdb_core::time::Time;
+use iosdb_core::Time;
 use iosdb_net::clock::unix_ns;
 use rand::Rng;
 use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};

@@ -5,10 +5,7 @@ use crate::{
     outcome::{FaultOutcome, RunError, failed},
     relay::Relay,
 };
-use iosdb_core::{
-    ids::Index,
-    time::{Span, Time},
-};
+use iosdb_core::{Index, Span, Time};
 use iosdb_harness::{LaunchError, LocalCluster};
 use iosdb_net::clock::{Clock, until};
 use rand::Rng;

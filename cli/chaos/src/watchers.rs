@@ -5,10 +5,7 @@
 use crate::claim_rules::Seen;
 use iosdb::exit::CommandError;
 use iosdb_client::{Change, Store, StoreError};
-use iosdb_core::{
-    ids::Revision,
-    time::{Span, Time},
-};
+use iosdb_core::{Revision, Span, Time};
 use iosdb_net::clock::{Clock, until};
 use std::{
     collections::BTreeMap,

@@ -5,7 +5,7 @@ use crate::{
     error::LaunchError,
     member::Member,
 };
-use iosdb_core::{message::Role, time::Span};
+use iosdb_core::{Span, message::Role};
 use iosdb_net::clock::Clock;
 use std::{
     fs,

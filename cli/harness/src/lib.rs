@@ -3,7 +3,7 @@
 //! `ios dev`, `ios bench`, `ios-chaos` and the tests all use it.
 //!
 //! ```no_run
-//! use iosdb_core::time::Span;
+//! use iosdb_core::Span;
 //! use iosdb_harness::{Addresses, LocalCluster};
 //!
 //! let addresses = Addresses::free(3)?;

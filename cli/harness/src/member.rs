@@ -2,7 +2,7 @@
 
 use crate::error::LaunchError;
 use iosdb_client::driver::ask_status;
-use iosdb_core::{message::Status, time::Span};
+use iosdb_core::{Span, message::Status};
 use rustix::process::{Pid, Signal, kill_process};
 use std::{
     ffi::OsString,

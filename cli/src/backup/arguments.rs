@@ -2,7 +2,7 @@
 
 use crate::options::{MemberArguments, span};
 use clap::{Args, Subcommand, value_parser};
-use iosdb_core::time::Span;
+use iosdb_core::Span;
 use std::path::PathBuf;
 
 #[derive(Args, Clone, Debug)]

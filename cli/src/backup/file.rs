@@ -6,19 +6,16 @@ use crate::{
     output::notice,
 };
 use iosdb_core::{
-    configuration::{Configuration, ConfigurationDraft},
-    history::ConfigurationHistory,
-    ids::{ClusterId, LeaseId, NodeId},
-    service::{
-        Machine, Service,
-        snapshot::{Restorer, Snapshotter},
-    },
+    ClusterId, Configuration, ConfigurationDraft, ConfigurationHistory, LeaseId, NodeId,
+    service::{Machine, Restorer, Service, Snapshotter},
 };
 use iosdb_net::clock::unix_ns;
-use iosdb_store::Store;
-use iosdb_store::files::{
-    backup::{Checksum, Encoder, HEAD_MAX, Head},
-    export,
+use iosdb_store::{
+    Store,
+    files::{
+        backup::{Checksum, Encoder, HEAD_MAX, Head},
+        export,
+    },
 };
 use std::{
     fs::{self, File},

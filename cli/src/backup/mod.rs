@@ -24,11 +24,9 @@ use arguments::{Backup, BackupCommand};
 use file::{dated, delete_oldest};
 use iosdb_client::driver::find_cluster;
 use iosdb_core::{
-    configuration::{Configuration, ConfigurationDraft},
-    ids::{ClusterId, Revision},
+    ClusterId, Configuration, ConfigurationDraft, Revision, Span,
     message::{Role, Status},
     service::Access,
-    time::Span,
 };
 use iosdb_net::clock::{Clock, unix_ns};
 use iosdb_store::{

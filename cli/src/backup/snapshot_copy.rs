@@ -3,10 +3,9 @@
 use bytes::Bytes;
 use iosdb_client::driver::DirectConnection;
 use iosdb_core::{
-    ids::{ClusterId, Index},
+    ClusterId, Index, Span,
     journal::checksum,
     message::{Admin, ClientRequest, ClientResponse, DurableSnapshot, Refusal},
-    time::Span,
 };
 use iosdb_net::names::Address;
 use std::{io, thread, time::Duration};

@@ -2,7 +2,7 @@
 
 use crate::options::{count_of, seconds, size, span_or_zero};
 use clap::{Args, Subcommand};
-use iosdb_core::time::Span;
+use iosdb_core::Span;
 use iosdb_server::Persistence;
 use std::path::PathBuf;
 

@@ -5,9 +5,8 @@ use crate::exit::{CommandError, Exit};
 use hdrhistogram::Histogram;
 use iosdb_client::driver::{Completion, Driver, DriverOptions, WatchEvent};
 use iosdb_core::{
+    LeaseId, Revision, Span, Time,
     client::{Ask, ClientOptions, OperationId, Outcome},
-    ids::{LeaseId, Revision},
-    time::{Span, Time},
 };
 use iosdb_store::{Attach, Event, Keys, List, Operation, Put, Watch, encode, encode_list};
 use std::{

@@ -6,9 +6,8 @@
 
 use iosdb_client::driver::{ask, find_cluster};
 use iosdb_core::{
-    ids::ClusterId,
+    ClusterId, Span,
     message::{Body, ClientRequest, ClientResponse},
-    time::Span,
 };
 use iosdb_harness::{LocalCluster, Member};
 use iosdb_net::{clock::thread_processor_time, names::Address};

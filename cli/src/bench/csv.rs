@@ -7,7 +7,7 @@
 //! New results are appended to existing files.
 
 use crate::exit::CommandError;
-use iosdb_core::time::Span;
+use iosdb_core::Span;
 use std::{
     fs::{self, File},
     io::{self, BufWriter, Write},

@@ -21,9 +21,9 @@ use crate::exit::{CommandError, Exit};
 use bytes::Bytes;
 use iosdb_client::driver::{Completion, Driver, DriverOptions};
 use iosdb_core::{
+    Span, Time,
     client::{Ask, ClientOptions, OperationId, Outcome},
     message::ReadMode,
-    time::{Span, Time},
 };
 use iosdb_net::clock::unix_ns;
 use std::collections::VecDeque;

@@ -1,7 +1,7 @@
 //! A temporary cluster, for measurements that name none.
 
 use crate::{children::program::own_path, exit::CommandError, options::Global, temp_dir, temporary::Temporary};
-use iosdb_core::time::Span;
+use iosdb_core::Span;
 use iosdb_harness::{Addresses, LocalCluster};
 use iosdb_server::Persistence;
 use std::{fs, path::Path};

@@ -3,7 +3,7 @@
 use super::{cpu::CpuTime, report::histogram};
 use hdrhistogram::Histogram;
 use iosdb_client::driver::Completion;
-use iosdb_core::{client::Outcome, time::Span};
+use iosdb_core::{Span, client::Outcome};
 
 /// The measured requests of one run. Only successful requests count for latency and throughput.
 pub struct Measurement {

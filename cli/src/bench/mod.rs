@@ -35,7 +35,7 @@ use beside::Beside;
 use cpu::Servers;
 use csv::CsvFiles;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use iosdb_core::{client::ClientOptions, time::Span};
+use iosdb_core::{Span, client::ClientOptions};
 use iosdb_harness::Addresses;
 use iosdb_server::Persistence;
 use load::Plan;

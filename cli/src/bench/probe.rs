@@ -12,10 +12,7 @@ use crate::{
 };
 use bytes::Bytes;
 use hdrhistogram::Histogram;
-use iosdb_core::{
-    interface::{DiskAction, FileId},
-    service::Access,
-};
+use iosdb_core::{DiskAction, FileId, service::Access};
 use iosdb_harness::Addresses;
 use iosdb_net::clock::Clock;
 use iosdb_server::{Files, Persistence};

@@ -1,7 +1,7 @@
 //! The request schedule of the load generator: the time of the next request in a closed and in an open loop.
 
 use super::load::Plan;
-use iosdb_core::time::{Span, Time};
+use iosdb_core::{Span, Time};
 use std::collections::VecDeque;
 
 /// The times at which requests are due, and the idle clients that can send them.

@@ -20,7 +20,7 @@ use crate::{
     exit::{CommandError, Exit},
 };
 use bytes::Bytes;
-use iosdb_core::time::Span;
+use iosdb_core::Span;
 use iosdb_store::{Operation, encode};
 use std::path::Path;
 

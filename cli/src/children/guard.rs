@@ -10,7 +10,7 @@ use crate::{
     output::notice,
     signals,
 };
-use iosdb_core::time::{Span, Time};
+use iosdb_core::{Span, Time};
 use iosdb_net::clock::{Clock, until};
 use rustix::{
     net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg},

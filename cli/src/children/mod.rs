@@ -20,7 +20,7 @@ use crate::{
     options::Global,
 };
 use clap::Subcommand;
-use iosdb_core::time::{Span, Time};
+use iosdb_core::{Span, Time};
 use rustix::{
     io::retry_on_intr,
     net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, send, sendmsg},

@@ -3,7 +3,7 @@
 //! A subreaper becomes the parent of every orphan below it. So not even a daemon leaves its tree of processes.
 
 use crate::exit::CommandError;
-use iosdb_core::time::Span;
+use iosdb_core::Span;
 use iosdb_net::clock::Clock;
 use rustix::process::{Pid, Signal, kill_process};
 use std::{collections::BTreeMap, fs, thread, time::Duration};

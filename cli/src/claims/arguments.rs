@@ -2,7 +2,7 @@
 
 use crate::options::{span_or_zero, ttl};
 use clap::{Args, Subcommand, value_parser};
-use iosdb_core::time::Span;
+use iosdb_core::Span;
 use iosdb_store::recipes::PERMITS_MAX;
 use std::ffi::OsString;
 

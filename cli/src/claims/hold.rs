@@ -9,7 +9,7 @@ use crate::{
     signals,
 };
 use iosdb_client::Store;
-use iosdb_core::time::{Span, Time};
+use iosdb_core::{Span, Time};
 use iosdb_net::clock::{Clock, until};
 use iosdb_store::recipes::{Claim, ClaimOptions, End, Holding, Report, Target};
 use signal_hook::consts::SIGWINCH;

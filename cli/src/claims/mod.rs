@@ -17,10 +17,12 @@ use crate::{
 };
 use arguments::{ClaimCommand, Run};
 use iosdb_client::Store;
-use iosdb_core::time::Span;
+use iosdb_core::Span;
 use iosdb_net::clock::{Clock, unix_ns, until};
-use iosdb_store::files::backup::utc;
-use iosdb_store::recipes::{End, Observer, Report, Target};
+use iosdb_store::{
+    files::backup::utc,
+    recipes::{End, Observer, Report, Target},
+};
 use requests::check_cluster;
 use std::{
     ffi::OsStr,

@@ -10,7 +10,7 @@ use crate::{
     shell_commands::quoted,
 };
 use iosdb_client::{LeaseId, Store};
-use iosdb_core::time::Span;
+use iosdb_core::Span;
 
 /// The records are not below `NAME/`, where they would block the lock.
 const PREFIX: &[u8] = b".ios/once-per/";

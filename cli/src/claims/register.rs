@@ -17,7 +17,7 @@ use crate::{
     signals,
 };
 use iosdb_client::{Compare, LeaseId, Operation, Relation, Store, Transaction};
-use iosdb_core::time::Span;
+use iosdb_core::Span;
 use iosdb_net::clock::{Clock, until};
 use std::{
     os::unix::ffi::OsStrExt,

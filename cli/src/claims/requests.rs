@@ -2,7 +2,7 @@
 
 use crate::exit::{CommandError, Exit};
 use iosdb_client::{Brief, ExecutionError, LeaseId, Store, StoreError};
-use iosdb_core::time::Span;
+use iosdb_core::Span;
 
 impl From<StoreError> for CommandError {
     fn from(error: StoreError) -> Self {

@@ -7,7 +7,7 @@ use crate::{
     output::{data, line, notice},
 };
 use clap::{Args, Subcommand, ValueEnum};
-use iosdb_core::options::Thrifty;
+use iosdb_core::Thrifty;
 use iosdb_server::Persistence;
 use serde_json::{Value, json};
 use std::{
@@ -193,7 +193,7 @@ fn check(global: &Global, file: Option<&PathBuf>) -> Result<Exit, CommandError> 
 /// Warnings about settings that are valid but unsafe in production.
 fn warnings(file: &ClusterFile) -> Vec<String> {
     let mut warnings = Vec::new();
-    if file.options.journal.persistence == iosdb_core::options::Persistence::None {
+    if file.options.journal.persistence == iosdb_core::Persistence::None {
         warnings.push("[unsafe] forget: a member that stops can never return".to_owned());
     }
     if file.persistence == Persistence::None {
@@ -287,8 +287,8 @@ mod tests {
     #[test]
     fn presets_set_different_options() {
         let simple = example(5, Preset::Simple);
-        assert_eq!(simple.options.delegate, iosdb_core::options::Delegate::None);
-        assert_eq!(example(5, Preset::Delegated).options.delegate, iosdb_core::options::Delegate::Forwarder);
+        assert_eq!(simple.options.delegate, iosdb_core::Delegate::None);
+        assert_eq!(example(5, Preset::Delegated).options.delegate, iosdb_core::Delegate::Forwarder);
         let fpaxos = example(5, Preset::Fpaxos);
         assert_eq!((fpaxos.options.thrifty, simple.options.thrifty), (Thrifty::On, Thrifty::Auto));
         assert_eq!(fpaxos.configuration.draft().quorum.to_string(), "fixed:2");
@@ -347,7 +347,7 @@ mod tests {
             assert_eq!((refused.file.as_str(), refused.line), (name, None), "{refused}");
         }
         let (file, _) = read("IOS_NODE_DELEGATE", "2").unwrap();
-        assert_eq!(file.options.delegate, iosdb_core::options::Delegate::Rotate(2));
+        assert_eq!(file.options.delegate, iosdb_core::Delegate::Rotate(2));
     }
 
     #[test]

@@ -6,7 +6,7 @@ use super::{
     members::check_member,
     settings::{Draft, SETTINGS, Setting, in_section, sections},
 };
-use iosdb_core::spelling::nearest;
+use iosdb_core::nearest;
 use std::fmt;
 use toml::{
     Spanned,

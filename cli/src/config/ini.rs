@@ -10,7 +10,7 @@
 //! sections that are lists: the prototype silently used the last value.
 
 use super::ConfigError;
-use iosdb_core::spelling::nearest;
+use iosdb_core::nearest;
 use std::str::Chars;
 
 /// An allowed section and its allowed keys.

@@ -1,8 +1,7 @@
 //! Members in `ios.toml`: their ids, the addresses that others use and those that they listen on.
 
 use iosdb_core::{
-    ids::NodeId,
-    membership::Addresses,
+    Addresses, NodeId,
     message::{check_address, is_wildcard},
 };
 use std::collections::BTreeMap;

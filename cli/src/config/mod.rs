@@ -22,13 +22,7 @@ pub use settings::{changeable_keys, cluster_values, parse_change};
 pub use values::to_json;
 
 use document::Document;
-use iosdb_core::{
-    configuration::{Configuration, ConfigurationDraft, ConfigurationError},
-    ids::NodeId,
-    membership::{Addresses, Roster},
-    options::Options,
-    time::Span,
-};
+use iosdb_core::{Addresses, Configuration, ConfigurationDraft, ConfigurationError, NodeId, Options, Roster, Span};
 use iosdb_gateway::Version;
 use iosdb_net::tls::TlsFiles;
 use iosdb_server::{ClientLimits, Persistence};

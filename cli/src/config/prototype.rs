@@ -288,7 +288,7 @@ fn peer_and_client(address: &str) -> Option<(String, String)> {
 }
 
 fn delegate(entry: &IniEntry<'_>) -> Result<String, ConfigError> {
-    let most = iosdb_core::quorum::MEMBERS_MAX as i64;
+    let most = iosdb_core::MEMBERS_MAX as i64;
     Ok(match entry.number(-1, most)? {
         -1 => "forwarder".to_owned(),
         0 => "none".to_owned(),
@@ -307,10 +307,7 @@ fn persistence<'e>(entry: &'e IniEntry<'_>) -> Result<&'e str, ConfigError> {
 mod tests {
     use super::*;
     use expect_test::{Expect, expect};
-    use iosdb_core::{
-        options::{self, Delegate, Participant, Thrifty},
-        time::Span,
-    };
+    use iosdb_core::{Delegate, Participant, Span, Thrifty};
 
     const SERVERS: &str = "[servers]\naddress = 127.0.0.1:8090:8080\naddress = 127.0.0.1:8091:8081\n";
 
@@ -419,9 +416,9 @@ PersistenceMode = osync
             ]],
         );
         let forgets = file(&format!("{SERVERS}[unsafe]\nDumpPersistentStorage = true"));
-        assert_eq!(forgets.options.journal.persistence, options::Persistence::None);
+        assert_eq!(forgets.options.journal.persistence, iosdb_core::Persistence::None);
         let keeps = file(&format!("{SERVERS}[unsafe]\nDumpPersistentStorage = false"));
-        assert_eq!(keeps.options.journal.persistence, options::Persistence::Durable);
+        assert_eq!(keeps.options.journal.persistence, iosdb_core::Persistence::Durable);
     }
 
     #[test]

@@ -8,11 +8,7 @@ use super::{
     ClusterFile, Member, Replace,
     values::{self, ValueType, boolean, choice, duration, number, parsed, path, size, switch},
 };
-use iosdb_core::{
-    configuration::ConfigurationDraft,
-    membership::Setting as Change,
-    options::{self, Seal},
-};
+use iosdb_core::{ConfigurationDraft, Seal, Setting as Change};
 use iosdb_server::Persistence;
 use std::path::PathBuf;
 use toml::de::DeValue;
@@ -205,7 +201,7 @@ settings! {
     /// Records are written without a sync, so acknowledged writes do not survive a power loss.
     persistence: choice(&[("none", Persistence::None)]) => file.persistence;
     /// Nothing is written to the disk. A member that stops must never return, because it would break its promises.
-    forget: switch(options::Persistence::Durable, options::Persistence::None) => file.options.journal.persistence;
+    forget: switch(iosdb_core::Persistence::Durable, iosdb_core::Persistence::None) => file.options.journal.persistence;
 }
 
 /// The names of the sections, in the order of the table.

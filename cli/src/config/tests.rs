@@ -2,12 +2,7 @@
 
 use super::*;
 use expect_test::{Expect, expect};
-use iosdb_core::{
-    configuration::Lease,
-    options::{self, Delegate, JournalOptions, Participant, Seal, Thrifty},
-    quorum::QuorumSpec,
-    time::Span,
-};
+use iosdb_core::{Delegate, JournalOptions, Lease, Participant, QuorumSpec, Seal, Span, Thrifty};
 
 const MEMBERS: &str = r#"
 [[member]]
@@ -182,7 +177,7 @@ fn unsynced_writes_need_the_unsafe_section() {
     assert_eq!(file.persistence, Persistence::None);
     assert_eq!(file.options, default_options(), "there is a journal, although it is not synced");
     let file = ClusterFile::parse("ios.toml", &format!("[unsafe]\nforget = true{MEMBERS}")).unwrap();
-    assert_eq!(file.options.journal.persistence, options::Persistence::None);
+    assert_eq!(file.options.journal.persistence, iosdb_core::Persistence::None);
     check_with_members(
         "[journal]\npersistence = \"none\"",
         expect![[

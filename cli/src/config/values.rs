@@ -1,6 +1,6 @@
 //! The types of settings: which values each accepts, and how it is written in TOML.
 
-use iosdb_core::{configuration::Lease, ids::NodeId, options::Thrifty, time::Span, units};
+use iosdb_core::{Lease, NodeId, Span, Thrifty, units};
 use iosdb_server::Persistence;
 use std::{fmt::Display, ops::RangeBounds, path::PathBuf, str::FromStr};
 use toml::de::DeValue;

@@ -8,7 +8,7 @@ use crate::{
     members::Member,
     shell_commands::{find_listener, quoted},
 };
-use iosdb_core::{ids::NodeId, message::Report};
+use iosdb_core::{NodeId, message::Report};
 use iosdb_server::conditions::LISTENS_ON_LOOPBACK;
 
 pub(super) const DIFFER: &str = "addresses-differ";

@@ -2,9 +2,8 @@
 
 use crate::members::{Member, StartInfo};
 use iosdb_core::{
-    ids::{ClusterId, Incarnation, Index, NodeId, Revision, View},
+    ClusterId, Incarnation, Index, NodeId, Revision, Span, Time, View,
     message::{Filled, Host, Launch, Report, Role, Status},
-    time::{Span, Time},
 };
 
 fn endpoint(id: u8) -> String {

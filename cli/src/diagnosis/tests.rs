@@ -4,10 +4,7 @@ use super::{
     sample::{member, silent},
     *,
 };
-use iosdb_core::{
-    ids::{ClusterId, Index, NodeId, View},
-    message::Filled,
-};
+use iosdb_core::{ClusterId, Index, NodeId, View, message::Filled};
 
 /// The findings about the second member after a change to its report. The first value is true for a present problem.
 fn said_of(change: impl FnOnce(&mut Report)) -> Vec<(bool, String)> {

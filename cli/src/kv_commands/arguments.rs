@@ -6,7 +6,7 @@ use crate::{
     options::{span_or_zero, ttl},
 };
 use clap::{Args, Subcommand};
-use iosdb_core::{ids::LeaseId, time::Span};
+use iosdb_core::{LeaseId, Span};
 use iosdb_store::Attach;
 use std::{ffi::OsString, os::unix::ffi::OsStrExt, path::PathBuf};
 

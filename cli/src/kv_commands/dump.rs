@@ -16,11 +16,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_client::driver::find_cluster;
-use iosdb_core::{
-    ids::{LeaseId, Revision},
-    service::Access,
-    time::Span,
-};
+use iosdb_core::{LeaseId, Revision, Span, service::Access};
 use iosdb_store::{
     Codec, ExecutionError, Keys, Limits, List, Operation, OperationReply, Pair, Part, Reply, encode, encode_list,
     files::{

@@ -26,11 +26,7 @@ use crate::{
 };
 use bytes::Bytes;
 use client::{EtcdClient, FIRST_KEY};
-use iosdb_core::{
-    ids::{LeaseId, Revision},
-    service::Access,
-    time::{Span, Time},
-};
+use iosdb_core::{LeaseId, Revision, Span, Time, service::Access};
 use iosdb_gateway::{
     client::CallError,
     messages::mvccpb::{Event, KeyValue, event::EventType},

@@ -8,10 +8,7 @@ use crate::{
     output::notice,
     signals,
 };
-use iosdb_core::{
-    ids::Revision,
-    time::{Span, Time},
-};
+use iosdb_core::{Revision, Span, Time};
 use iosdb_net::clock::Clock;
 use std::{
     ffi::{OsStr, OsString},

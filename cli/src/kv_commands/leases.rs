@@ -8,10 +8,7 @@ use crate::{
     output::{columns, data, line, notice},
     signals,
 };
-use iosdb_core::{
-    ids::LeaseId,
-    time::{Span, Time},
-};
+use iosdb_core::{LeaseId, Span, Time};
 use iosdb_net::clock::{Clock, until};
 use iosdb_store::{Codec, ExecutionError, List, Operation, OperationReply, Reply, check, encode, text::format_reply};
 use serde_json::Value;

@@ -10,7 +10,7 @@ use crate::{
     output::{aligned, data, field, line, notice},
 };
 use bytes::Bytes;
-use iosdb_core::{ids::Revision, service::Access};
+use iosdb_core::{Revision, service::Access};
 use iosdb_store::{Found, Keys, Operation, OperationReply, Pair, Part, Range, encode, next_page};
 use serde_json::{Map, Value};
 

@@ -5,9 +5,8 @@ use arguments::{Prefix, Selection};
 use bytes::Bytes;
 use expect_test::{Expect, expect};
 use iosdb_core::{
-    ids::Index,
+    Index, Time,
     service::{Applied, BRIEF_MAX, Service},
-    time::Time,
 };
 use iosdb_store::Store;
 use lists::Listing;

@@ -10,7 +10,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_client::driver::WatchEvent;
-use iosdb_core::{client::WatchEnd, ids::Revision, message::Refusal, service::Access, time::Span};
+use iosdb_core::{Revision, Span, client::WatchEnd, message::Refusal, service::Access};
 use iosdb_store::{Event, Keys, List, Operation, Pair, Watch, encode};
 use serde_json::{Map, Value};
 use std::{ffi::OsStr, os::unix::ffi::OsStrExt};

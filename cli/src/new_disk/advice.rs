@@ -7,7 +7,7 @@ use crate::{
     shell_commands::{absolute_text, quoted},
 };
 use iosdb_client::driver::ask_status;
-use iosdb_core::{OpenError, interface::Fault, journal::JournalError, message::LinkRefusal, time::Span};
+use iosdb_core::{Fault, OpenError, Span, journal::JournalError, message::LinkRefusal};
 use iosdb_server::{DirectoryError, ServerError};
 
 /// Longest wait for each other member, to find one that runs.

@@ -21,11 +21,8 @@ use crate::{
 };
 use iosdb_client::driver::ask_status;
 use iosdb_core::{
-    configuration::Configuration,
-    ids::{NodeId, NodeSet},
-    membership::Edit,
+    Configuration, Edit, NodeId, NodeSet, Span,
     message::{Role, Status},
-    time::Span,
 };
 use iosdb_net::clock::Clock;
 use iosdb_server::{Directory, ServerConfig, ServerError};

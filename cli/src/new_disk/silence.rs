@@ -5,10 +5,8 @@
 //! silence may be longer than this.
 
 use iosdb_core::{
-    ids::{NodeId, NodeSet},
+    NodeId, NodeSet, QuorumSystem, Span, Time,
     message::{Role, Status},
-    quorum::QuorumSystem,
-    time::{Span, Time},
 };
 
 /// The count begins anew if two observations are further apart, as after this machine was suspended.
@@ -69,7 +67,7 @@ impl Silence {
 mod tests {
     use super::{Observation::*, *};
     use crate::{config::ClusterFile, diagnosis::sample::member};
-    use iosdb_core::ids::ClusterId;
+    use iosdb_core::ClusterId;
 
     /// The second at which a silence of a minute is complete, with one observation at each of these seconds.
     fn complete_at(seconds: impl IntoIterator<Item = u64>, seen: impl Fn(u64) -> Observation) -> Option<u64> {

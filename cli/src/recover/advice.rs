@@ -8,7 +8,7 @@ use crate::{
     options::Global,
     shell_commands::{program, quoted},
 };
-use iosdb_core::{configuration::Configuration, ids::NodeSet, message::Storage};
+use iosdb_core::{Configuration, NodeSet, message::Storage};
 
 /// `None` if the members whose data directory exists, or may exist, contain a quorum of each phase.
 pub fn lost_quorum(global: &Global, members: &[Member]) -> Option<Finding> {
@@ -62,7 +62,7 @@ fn recover_from_others(gone: NodeSet, members: &[Member]) -> Finding {
 mod tests {
     use super::*;
     use crate::diagnosis::sample::{member, silent};
-    use iosdb_core::ids::NodeId;
+    use iosdb_core::NodeId;
 
     #[test]
     fn the_disks_that_are_left_are_sealed_where_they_are() {

@@ -2,7 +2,7 @@
 
 use crate::options::node;
 use clap::{Args, Subcommand};
-use iosdb_core::ids::NodeId;
+use iosdb_core::NodeId;
 use std::path::PathBuf;
 
 #[derive(Subcommand, Clone, Debug)]

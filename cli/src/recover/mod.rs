@@ -20,7 +20,7 @@ use crate::{
 };
 use arguments::{Build, Recover};
 use iosdb_core::{
-    ids::{ClusterId, NodeId, NodeSet},
+    ClusterId, NodeId, NodeSet,
     journal::{Identity, JournalError},
     recover::{Recovery, Remains, identity_in},
 };

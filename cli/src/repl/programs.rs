@@ -12,7 +12,7 @@ use crate::{
     signals,
 };
 use clap::{CommandFactory, error::ErrorKind};
-use iosdb_core::spelling::nearest;
+use iosdb_core::nearest;
 use iosdb_store::text::{self, InvalidCommand, VERBS};
 use rustix::process::Signal;
 use signal_hook::consts::SIGINT;

@@ -2,7 +2,7 @@
 
 use crate::fixture::{Cluster, IOS, clean, eventually, own_address};
 use iosdb_core::{
-    ids::{ClusterId, NodeId},
+    ClusterId, NodeId,
     message::{Admin, Body, ClientRequest, ClientResponse, ClusterFacts, PeerMessage},
     wire::{Encoder, FrameReader, Framed, SmallPayloads},
 };
@@ -286,7 +286,7 @@ fn noise_on_both_ports_ends_in_closed_connections_only() {
         for address in [cluster.peer_address(id), cluster.client_address(id)] {
             closed(address, &noise);
             closed(address, &noise[1..]);
-            closed(address, &huge(&PeerMessage::PreVote { view: iosdb_core::ids::View::ZERO }));
+            closed(address, &huge(&PeerMessage::PreVote { view: iosdb_core::View::ZERO }));
             closed(address, &huge(&ClientRequest::new(1, Admin::Status)));
             closed(address, &[0xb5; 64]);
         }

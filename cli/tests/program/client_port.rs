@@ -5,7 +5,7 @@ use crate::{
     http::{ask, get},
 };
 use iosdb_client::driver::ask_status;
-use iosdb_core::time::Span;
+use iosdb_core::Span;
 use iosdb_gateway::{
     client::{CallError, Client},
     messages::etcdserverpb::{MemberListRequest, MemberListResponse, RangeRequest, RangeResponse},

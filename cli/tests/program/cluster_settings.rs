@@ -3,8 +3,8 @@
 use crate::fixture::{Cluster, eventually};
 use iosdb_client::driver::ask;
 use iosdb_core::{
+    Span,
     message::{Body, ClientRequest, ClientResponse},
-    time::Span,
 };
 use std::fs;
 

@@ -7,7 +7,7 @@ use crate::fixture::{
     pages::transcript,
 };
 use iosdb_client::{Operation, Store, Transaction};
-use iosdb_core::time::Span;
+use iosdb_core::Span;
 use std::{
     sync::atomic::{AtomicBool, Ordering},
     time::{Duration, Instant},

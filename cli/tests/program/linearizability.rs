@@ -11,9 +11,9 @@ use iosdb_checker::{
 };
 use iosdb_client::driver::Driver;
 use iosdb_core::{
+    Span,
     client::{ClientOptions, Outcome},
     service::Access,
-    time::Span,
 };
 use iosdb_net::clock::Clock;
 use rustix::process::Signal;

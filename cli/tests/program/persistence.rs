@@ -3,9 +3,9 @@
 use crate::fixture::{Cluster, eventually};
 use iosdb_client::driver::Driver;
 use iosdb_core::{
+    Span,
     client::{ClientOptions, Outcome},
     service::Access,
-    time::Span,
 };
 use iosdb_server::Persistence;
 use iosdb_store::{Operation, encode};

@@ -2,7 +2,7 @@
 
 use crate::fixture::{Cluster, IOS, Process, TIMEOUT, clean, connect, eventually, http::get, own_address};
 use iosdb_client::driver::ask_report;
-use iosdb_core::{ids::NodeId, time::Span};
+use iosdb_core::{NodeId, Span};
 use rustix::process::Signal;
 use std::{
     fs::{self, File},

@@ -3,9 +3,9 @@
 use crate::fixture::{Cluster, IOS, assert_success, clean, eventually};
 use iosdb_client::driver::Driver;
 use iosdb_core::{
+    Span,
     client::{ClientOptions, Outcome},
     service::Access,
-    time::Span,
 };
 use iosdb_store::{Operation, OperationReply as Answer, Reply, encode};
 use rustix::process::Signal;

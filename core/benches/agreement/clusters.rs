@@ -2,23 +2,11 @@
 
 use bytes::Bytes;
 use iosdb_core::{
-    NodeConfig, RamCluster,
-    batch::Command,
-    configuration::{Configuration, ConfigurationDraft},
-    history::{ConfigurationHistory, Stretch},
-    ids::{ConnectionId, DiskNonce, Index, NodeId, Sequence, SessionId},
-    interface::{Input, Output},
+    Command, Configuration, ConfigurationDraft, ConfigurationHistory, ConnectionId, DiskNonce, Index, Input,
+    NodeConfig, NodeId, Options, Output, Persistence, RamCluster, RamDisk, Replica, Request, Sequence, SessionId, Span,
+    Step, StepObserver, Stretch, Time, Turn, Waiter,
     journal::{self, Journal},
     message::{Body, ClientRequest, PeerMessage, RequestKey, Role},
-    options::{Options, Persistence},
-    ram_cluster::{Step, StepObserver},
-    ram_disk::RamDisk,
-    replica::{
-        Replica,
-        admission::{Request, Waiter},
-        turn::Turn,
-    },
-    time::{Span, Time},
 };
 use iosdb_store::Store;
 use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};

@@ -4,7 +4,7 @@ use crate::{
     caller::Caller,
     ids::{ClusterId, NodeId, Revision, SessionId},
     message::{ClientRequest, ClientResponse, ReadMode, Refusal},
-    options::BadOption,
+    options::OptionError,
     service::Access,
     time::{Span, Time},
 };
@@ -331,7 +331,7 @@ pub(super) const IN_FLIGHT_LIMIT: usize = 64;
 
 impl ClientOptions {
     /// Checks every value against its bounds.
-    pub fn check(&self) -> Result<(), BadOption> {
+    pub fn check(&self) -> Result<(), OptionError> {
         let rules = [
             ("try_timeout", self.try_timeout > Span::ZERO, "must be longer than zero"),
             ("backoff_min", self.backoff_min > Span::ZERO, "must be longer than zero"),
@@ -347,7 +347,7 @@ impl ClientOptions {
             ),
         ];
         match rules.into_iter().find(|(_, holds, _)| !holds) {
-            Some((name, _, why)) => Err(BadOption { name, why }),
+            Some((name, _, why)) => Err(OptionError { name, why }),
             None => Ok(()),
         }
     }

@@ -30,7 +30,7 @@ use crate::{
     journal::{Entered, Journal, JournalError, Recovered, SnapshotSeal, Ticket},
     membership::{Addresses, Roster},
     message::{Body, Filled, Host, InForce, LinkRefusal, Report, Role, Status},
-    options::{BadOption, NodeConfig},
+    options::{NodeConfig, OptionError},
     replica::{
         Replica, choice,
         log::{Apart, check_reach},
@@ -59,7 +59,7 @@ use watches::Watches;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum OpenError {
     /// An option is out of bounds.
-    Option(BadOption),
+    Option(OptionError),
     /// The node is not among the first members, and its disk has not joined a running cluster either.
     NotAMember(NodeId),
     /// The journal cannot be opened.

@@ -9,15 +9,18 @@
 //!
 //! A service has no way to fail. Errors are part of its reply.
 
-pub mod capture;
+pub(crate) mod capture;
 pub(crate) mod origin;
-pub mod session;
-pub mod snapshot;
+pub(crate) mod session;
+pub(crate) mod snapshot;
 #[cfg(test)]
 mod tape;
 
-pub use capture::Captured;
-pub use session::{Answer, Machine};
+pub use capture::{Capture, Captured};
+pub use session::{
+    Answer, BATCH_REPLY_BYTES_MAX, Counting, IN_FLIGHT_MAX, KEPT_BYTES_MAX, Machine, Part, SESSIONS_MAX, classify,
+};
+pub use snapshot::{COUNT_MAX, PART_MAX, Restorer, SnapshotError, Snapshotter};
 
 use crate::{
     caller::CallerRef,

@@ -59,18 +59,18 @@ impl Head {
     }
 
     /// Reads a head, and its configurations.
-    fn read(part: &[u8]) -> Result<(Self, Vec<(Index, Change)>), BadSnapshot> {
-        let (mut head, rest) = postcard::take_from_bytes::<Self>(part).map_err(|_| BadSnapshot)?;
+    fn read(part: &[u8]) -> Result<(Self, Vec<(Index, Change)>), SnapshotError> {
+        let (mut head, rest) = postcard::take_from_bytes::<Self>(part).map_err(|_| SnapshotError)?;
         let configurations = core::mem::take(&mut head.configurations);
         let (details, rest): (Vec<Details>, _) = match rest {
             [] => (Vec::from([GENESIS]), rest),
-            _ => postcard::take_from_bytes(rest).map_err(|_| BadSnapshot)?,
+            _ => postcard::take_from_bytes(rest).map_err(|_| SnapshotError)?,
         };
         let counted = [head.index.0, head.log_time.0].iter().all(|count| *count <= COUNT_MAX)
             && details.iter().all(|(epoch, ..)| epoch.0 <= u32::MAX / 2)
             && details.is_sorted_by(|one, next| one.0.next() == next.0);
         if !counted || !rest.is_empty() || details.len() != configurations.len() {
-            return Err(BadSnapshot);
+            return Err(SnapshotError);
         }
         let join = |((first, draft), (epoch, level, disks, addresses))| {
             (first, Change { epoch, level, draft, disks, addresses })
@@ -96,7 +96,7 @@ pub struct Snapshotter {
 
 /// The error for a snapshot that no replica can have produced.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct BadSnapshot;
+pub struct SnapshotError;
 
 impl Snapshotter {
     /// Starts a snapshot of the current state, in constant time. `history` is that of the log up to this state.
@@ -195,18 +195,18 @@ impl<S: Service> Restorer<S> {
     }
 
     /// Restores the next bytes of the stream.
-    pub fn take(&mut self, bytes: &[u8]) -> Result<(), BadSnapshot> {
+    pub fn take(&mut self, bytes: &[u8]) -> Result<(), SnapshotError> {
         self.stream.extend_from_slice(bytes);
         let mut read = 0;
         while let Some((length, rest)) = self.stream[read..].split_first_chunk() {
             let length = u32::from_le_bytes(*length) as usize;
             if length > PART_MAX {
-                return Err(BadSnapshot);
+                return Err(SnapshotError);
             }
             let Some(part) = rest.get(..length) else { break };
             if self.history.is_some() {
                 if !self.machine.restore(part) {
-                    return Err(BadSnapshot);
+                    return Err(SnapshotError);
                 }
             } else {
                 let (head, parts) = Head::read(part)?;
@@ -214,7 +214,7 @@ impl<S: Service> Restorer<S> {
                     Some(genesis) => ConfigurationHistory::from_parts(genesis, parts),
                     None => ConfigurationHistory::of_latest(parts),
                 };
-                let history = self.history.insert(history.ok_or(BadSnapshot)?);
+                let history = self.history.insert(history.ok_or(SnapshotError)?);
                 self.machine = self.machine.blank(head.index, head.log_time, head.counting);
                 self.machine.configure(&history.ahead(head.index).configuration);
             }
@@ -226,17 +226,17 @@ impl<S: Service> Restorer<S> {
 
     /// Returns the state of a backup, if it is complete and has the expected index. It has no
     /// hash to compare, because parts of the snapshot are left out. The caller checks its bytes.
-    pub fn finish_backup(self, index: Index) -> Result<Machine<S>, BadSnapshot> {
+    pub fn finish_backup(self, index: Index) -> Result<Machine<S>, SnapshotError> {
         let state_hash = self.machine.state_hash();
         self.finish(index, state_hash).map(|(machine, _)| machine)
     }
 
     /// Returns the restored state, and the configurations at its index, if it is complete and has the expected index
     /// and hash.
-    pub fn finish(self, index: Index, state_hash: u64) -> Result<(Machine<S>, ConfigurationHistory), BadSnapshot> {
+    pub fn finish(self, index: Index, state_hash: u64) -> Result<(Machine<S>, ConfigurationHistory), SnapshotError> {
         let promised = self.machine.applied() == index && self.machine.state_hash() == state_hash;
         let history = self.history.filter(|_| promised && self.stream.is_empty());
-        history.map(|history| (self.machine, history)).ok_or(BadSnapshot)
+        history.map(|history| (self.machine, history)).ok_or(SnapshotError)
     }
 }
 

@@ -5,10 +5,7 @@
 
 use crate::store;
 use alloc::vec::Vec;
-use iosdb_core::service::{
-    session::{Part, classify},
-    snapshot::{BadSnapshot, PART_MAX},
-};
+use iosdb_core::service::{PART_MAX, Part, SnapshotError, classify};
 
 /// Takes the stream of a [snapshot](iosdb_core::service::snapshot), and returns the parts that a
 /// backup has. It holds back one unfinished part at most.
@@ -23,13 +20,13 @@ pub struct BackupFilter {
 
 impl BackupFilter {
     /// Takes the next bytes of the snapshot, and returns the next ones of the backup.
-    pub fn take(&mut self, bytes: &[u8]) -> Result<Vec<u8>, BadSnapshot> {
+    pub fn take(&mut self, bytes: &[u8]) -> Result<Vec<u8>, SnapshotError> {
         self.stream.extend_from_slice(bytes);
         let (mut kept, mut read) = (Vec::new(), 0);
         while let Some((length, rest)) = self.stream[read..].split_first_chunk() {
             let length = u32::from_le_bytes(*length) as usize;
             if !(1..=PART_MAX).contains(&length) {
-                return Err(BadSnapshot);
+                return Err(SnapshotError);
             }
             let Some(part) = rest.get(..length) else { break };
             let is_kept = !core::mem::replace(&mut self.has_head, true)
@@ -50,7 +47,7 @@ impl BackupFilter {
     }
 
     /// Returns the end of the backup's stream: a part of length 0.
-    pub fn finish(self) -> Result<[u8; 4], BadSnapshot> {
-        if self.has_head && self.stream.is_empty() { Ok([0; 4]) } else { Err(BadSnapshot) }
+    pub fn finish(self) -> Result<[u8; 4], SnapshotError> {
+        if self.has_head && self.stream.is_empty() { Ok([0; 4]) } else { Err(SnapshotError) }
     }
 }

@@ -3,10 +3,9 @@
 use alloc::vec::Vec;
 use core::{fmt, marker::PhantomData};
 use iosdb_core::{
-    ids::LeaseId,
+    LeaseId, Span,
     message::{Alarm, AlarmKind},
     service::word_bytes,
-    time::Span,
 };
 
 /// The bytes left to decode. A length is used only if that many bytes are there.

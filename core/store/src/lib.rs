@@ -49,7 +49,7 @@ mod watch;
 pub use backup::BackupFilter;
 pub use codec::{Codec, Cursor, List, ListIter, encode_list};
 pub use paging::{is_truncated, next_page};
-pub use reply::{BadReply, Brief, ExecutionError, Found, Metadata, OperationReply, Pair, REPLY_MAX, Reply};
+pub use reply::{Brief, DecodeReplyError, ExecutionError, Found, Metadata, OperationReply, Pair, REPLY_MAX, Reply};
 pub use request::{
     Attach, BadRequest, By, Compare, Keys, OPERATIONS_MAX, Operation, Order, Part, Put, Range, Relation, Target,
     Transaction, check, encode, is_refresh, split_rewrites,

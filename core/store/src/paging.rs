@@ -6,7 +6,7 @@ use super::{
     request::{By, encode},
 };
 use bytes::Bytes;
-use iosdb_core::ids::Revision;
+use iosdb_core::Revision;
 
 /// The request for the rest of a range, if `reply` contains only the first part of it. `revision` is that of the reply:
 /// the rest is read in the same state, whatever has changed since.

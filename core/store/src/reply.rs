@@ -22,10 +22,7 @@
 use super::codec::{Codec, Cursor, List, push_bytes, push_words};
 use alloc::{boxed::Box, vec::Vec};
 use core::fmt;
-use iosdb_core::{
-    ids::{LeaseId, Revision},
-    time::Span,
-};
+use iosdb_core::{LeaseId, Revision, Span};
 
 /// Maximum bytes of entries in one reply. A range that does not fit says where to go on.
 pub const REPLY_MAX: usize = 2 << 20;
@@ -279,15 +276,15 @@ impl Codec<'_> for ExecutionError {
 
 /// The error for bytes that are not a valid reply.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct BadReply;
+pub struct DecodeReplyError;
 
-impl fmt::Display for BadReply {
+impl fmt::Display for DecodeReplyError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("the bytes are not a reply of the key-value store")
     }
 }
 
-impl core::error::Error for BadReply {}
+impl core::error::Error for DecodeReplyError {}
 
 const OUTCOMES: u8 = 0;
 const REFUSED: u8 = 1;
@@ -307,7 +304,7 @@ const DONE: u8 = 11;
 
 impl<'a> Reply<'a> {
     /// Decodes a reply. Keys and values are slices of `bytes`.
-    pub fn decode(bytes: &'a [u8]) -> Result<Self, BadReply> {
+    pub fn decode(bytes: &'a [u8]) -> Result<Self, DecodeReplyError> {
         let mut from = Cursor::new(bytes);
         let reply = match from.u8() {
             Some(OUTCOMES) => outcomes(&mut from, super::request::DEPTH_MAX).map(Reply::Outcomes),
@@ -315,7 +312,7 @@ impl<'a> Reply<'a> {
             Some(BRIEF) => brief(&mut from).map(Reply::Brief),
             _ => None,
         };
-        reply.filter(|_| from.is_empty()).ok_or(BadReply)
+        reply.filter(|_| from.is_empty()).ok_or(DecodeReplyError)
     }
 }
 

@@ -50,7 +50,7 @@ use bytes::Bytes;
 pub use commands::{VERBS, Verb, is_option};
 use commands::{Word, format_outcomes, format_pairs};
 use core::fmt;
-use iosdb_core::{ids::Revision, service::Access};
+use iosdb_core::{Revision, service::Access};
 
 /// The error for a line that is not a command, with advice. Nothing in the line is executed.
 #[derive(Clone, PartialEq, Eq, Debug)]

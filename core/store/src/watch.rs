@@ -15,7 +15,7 @@ use crate::{
 };
 use alloc::vec::Vec;
 use bytes::Bytes;
-use iosdb_core::ids::Revision;
+use iosdb_core::Revision;
 
 /// Encoded bytes of the event of a deletion, without the previous entry.
 pub(super) fn deletion_bytes(key: &[u8]) -> usize {

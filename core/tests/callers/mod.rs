@@ -2,15 +2,10 @@
 
 use bytes::Bytes;
 use iosdb_core::{
-    caller::{Caller, CallerRef},
-    configuration::{Configuration, ConfigurationDraft},
-    ids::{ConnectionId, NodeId, Revision, Sequence},
-    interface::Input,
+    Caller, CallerRef, Configuration, ConfigurationDraft, ConnectionId, Input, NodeId, Options, Participant,
+    RamCluster, Revision, Sequence, Span,
     message::{Body, ClientRequest, ClientResponse, ReadMode, Refusal},
-    options::{Options, Participant},
-    ram_cluster::RamCluster,
     service::{Access, Applied, Captured, KeyRange, RequestError, Service},
-    time::Span,
     wire::{Encoder, decode_frame},
 };
 

@@ -2,15 +2,10 @@
 
 use bytes::Bytes;
 use iosdb_core::{
-    RamCluster,
-    configuration::{Configuration, ConfigurationDraft},
-    ids::{ConnectionId, NodeId, Revision, Sequence},
-    interface::{Input, Note, Output},
+    Configuration, ConfigurationDraft, ConnectionId, Envelope, Input, NodeId, Note, Options, Output, Participant,
+    RamCluster, Revision, Sequence, Span, Step, StepObserver,
     message::{Body, ClientRequest, ClientResponse, PeerMessage, Refusal},
-    options::{Options, Participant},
-    ram_cluster::{Envelope, Step, StepObserver},
-    service::{Access, Applied, Captured, RequestError, Service, session::BATCH_REPLY_BYTES_MAX},
-    time::Span,
+    service::{Access, Applied, BATCH_REPLY_BYTES_MAX, Captured, RequestError, Service},
 };
 
 /// Answers `long` with more than the replies of one batch may have.

@@ -2,15 +2,11 @@
 
 use super::cluster::Cluster;
 use iosdb_core::{
+    ConfigurationHistory, NodeId,
     backup::{Restoration, RestoredLeases},
-    history::ConfigurationHistory,
-    ids::NodeId,
     journal::SnapshotSeal,
     message::{Admin, ClientRequest, ClientResponse, DurableSnapshot},
-    service::{
-        Machine, Service,
-        snapshot::{Restorer, Snapshotter},
-    },
+    service::{Machine, Restorer, Service, Snapshotter},
 };
 use iosdb_store::Store;
 

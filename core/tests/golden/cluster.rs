@@ -3,16 +3,10 @@
 use super::{backup::Backup, disk::Disk, ledger::Ledger};
 use bytes::Bytes;
 use iosdb_core::{
-    Node, RamCluster,
-    configuration::{Configuration, ConfigurationDraft},
-    ids::{ConnectionId, DiskNonce, NodeId, NodeSet, SessionId},
-    interface::{DiskError, DiskResult, Input, Output},
-    journal,
+    Configuration, ConfigurationDraft, ConnectionId, DiskError, DiskNonce, DiskResult, Envelope, Input, JournalOptions,
+    Node, NodeId, NodeSet, Options, Output, QuorumSpec, RamCluster, RamMember, Seal, SessionId, Span, Step,
+    StepObserver, Thrifty, journal,
     message::{Body, Bootstrapped, ClientRequest, ClientResponse, PeerMessage, RequestKey},
-    options::{JournalOptions, Options, Seal, Thrifty},
-    quorum::QuorumSpec,
-    ram_cluster::{Envelope, RamMember, Step, StepObserver},
-    time::Span,
 };
 use iosdb_store::Store;
 use std::{

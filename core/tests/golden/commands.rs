@@ -57,13 +57,10 @@
 
 use super::{backup, cluster::Cluster, forge, recover};
 use iosdb_core::{
-    ids::{DiskNonce, Index, NodeId, NodeSet, OpId, Sequence},
-    interface::{DiskError, DiskResult, Input},
-    membership::{Addresses, Disk, Edit, EditError, Setting},
+    Addresses, Disk, DiskError, DiskNonce, DiskResult, Edit, EditError, Envelope, Index, Input, NodeId, NodeSet, OpId,
+    RamMember, Sequence, Setting, Span,
     message::{Admin, Body, ClientRequest, ReadMode},
-    ram_cluster::{Envelope, RamMember},
     service::Access,
-    time::Span,
 };
 use iosdb_store::text;
 

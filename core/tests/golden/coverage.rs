@@ -1,6 +1,6 @@
 //! Finds trace events, and reasons to ignore an input, that no script covers.
 
-use iosdb_core::interface::{Ignored, Note};
+use iosdb_core::{Ignored, Note};
 
 macro_rules! names {
     ($all:ident, $type:ident { $($variant:ident $fields:tt),* }) => {

@@ -1,10 +1,8 @@
 //! A disk behind a page cache, whose content can be damaged.
 
 use iosdb_core::{
-    ids::Index,
-    interface::{DiskAction, DiskError, DiskResult, FileId, ReadDisk},
+    DiskAction, DiskError, DiskResult, FileId, Index, InstantDisk, RamDisk, ReadDisk,
     journal::{Extent, Fact, extents},
-    ram_disk::{InstantDisk, RamDisk},
 };
 
 #[derive(Default)]

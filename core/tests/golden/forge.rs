@@ -1,7 +1,7 @@
 //! Forged messages, as a stranger, a faulty member or a damaged link may produce them.
 
 use iosdb_core::{
-    ids::{Digest, DiskNonce, Incarnation, Index, NodeId, View},
+    Digest, DiskNonce, Incarnation, Index, NodeId, View,
     message::{LinkRefusal, PeerMessage, Promise},
 };
 

@@ -1,11 +1,6 @@
 //! Readable names for batches, and the invariants that no script may violate.
 
-use iosdb_core::{
-    batch::{Batch, Command},
-    ids::{ClusterId, Digest, Index, NodeId, View},
-    interface::{Note, Output},
-    message::PeerMessage,
-};
+use iosdb_core::{Batch, ClusterId, Command, Digest, Index, NodeId, Note, Output, View, message::PeerMessage};
 use std::collections::BTreeMap;
 
 /// All batches of a script, over all nodes and incarnations.

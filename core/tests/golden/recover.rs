@@ -2,9 +2,7 @@
 
 use super::{backup::Backup, cluster::Cluster, commands::parse_node};
 use iosdb_core::{
-    ids::{Index, NodeId, NodeSet},
-    journal,
-    ram_disk::InstantDisk,
+    Index, InstantDisk, NodeId, NodeSet, journal,
     recover::{Recovery, Remains},
 };
 use iosdb_store::Store;

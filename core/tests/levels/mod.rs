@@ -7,17 +7,9 @@
 mod recording;
 
 use iosdb_core::{
-    OpenError, RamCluster,
-    batch::Batch,
-    configuration::{Change, Configuration, ConfigurationDraft},
-    ids::NodeId,
-    interface::{DiskAction, FileId, Output},
-    level,
+    Batch, Change, Configuration, ConfigurationDraft, DiskAction, FileId, NodeId, OpenError, Options, Output,
+    RamCluster, RamDisk, Span, Step, StepObserver,
     message::{Admin, ClientRequest},
-    options::Options,
-    ram_cluster::{Step, StepObserver},
-    ram_disk::RamDisk,
-    time::Span,
 };
 use iosdb_store::Store;
 
@@ -107,7 +99,7 @@ fn every_program_opens_the_data_directories_of_all_levels() {
             continue;
         }
         let mut cluster = cluster(Some(text));
-        restart(&mut cluster, level::NEWEST_LEVEL).unwrap();
+        restart(&mut cluster, iosdb_core::NEWEST_LEVEL).unwrap();
         let node = cluster.node(N0).unwrap();
         let value = |key: &[u8]| node.service().get(key).map(|(value, _)| value.to_vec());
         let expected = [Some(b"4".to_vec()), Some(b"2".to_vec()), Some(b"3".to_vec()), None];
@@ -118,7 +110,7 @@ fn every_program_opens_the_data_directories_of_all_levels() {
 
 #[test]
 fn an_older_program_opens_a_directory_until_the_level_is_raised() {
-    for (old, text) in DIRECTORIES.into_iter().filter(|(level, _)| *level < level::NEWEST_LEVEL) {
+    for (old, text) in DIRECTORIES.into_iter().filter(|(level, _)| *level < iosdb_core::NEWEST_LEVEL) {
         let new = old + 1;
         let mut cluster = cluster(Some(text));
         for level in [old, new, old, new] {

@@ -1,12 +1,7 @@
 //! Writes the data directory of a new level.
 
 use super::*;
-use iosdb_core::{
-    ids::{Index, Sequence},
-    interface::ReadDisk,
-    membership::Addresses,
-    message::Body,
-};
+use iosdb_core::{Addresses, Index, ReadDisk, Sequence, message::Body};
 use iosdb_store::Operation;
 
 /// A directory with a snapshot, changes before and after it, and the keys that the tests expect, as text.

@@ -1,6 +1,6 @@
 //! What a store returns about keys and leases. These values own their bytes.
 
-use iosdb_core::ids::{LeaseId, Revision};
+use iosdb_core::{LeaseId, Revision};
 use iosdb_store::{Found, Pair};
 use std::{borrow::Cow, time::Duration};
 

@@ -48,9 +48,8 @@ pub use blocking::{Election, Leaders, Leadership, Lease, Lock, LockGuard, Range,
 pub use entry::{Change, Entry, LeaseInfo, LeaseState, Value};
 pub use error::{Effect, StoreError};
 pub use iosdb_core::{
+    Addresses, Edit, EditError, LeaseId, NodeId, Revision, Roster, Setting,
     client::{ClientOptions, WhyNotDone, WhyUnknown},
-    ids::{LeaseId, NodeId, Revision},
-    membership::{Addresses, Edit, EditError, Roster, Setting},
     message::Refusal,
 };
 pub use iosdb_store::{

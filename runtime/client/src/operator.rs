@@ -3,11 +3,8 @@
 
 use crate::driver::{AskError, ask_member, find_cluster};
 use iosdb_core::{
-    configuration::Change,
-    ids::ClusterId,
-    membership::{Edit, EditError, Progress, Roster},
+    Change, ClusterId, Edit, EditError, Progress, Roster, Span, Time,
     message::{Admin, ClientRequest, ClientResponse},
-    time::{Span, Time},
 };
 use iosdb_net::clock::Clock;
 use std::{collections::VecDeque, fmt, io, time::Duration};

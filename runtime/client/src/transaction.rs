@@ -1,7 +1,7 @@
 //! Transactions and their results. Conditions and operations are encoded when they are made, so they borrow nothing.
 
 use crate::entry::{Entry, entries, entry};
-use iosdb_core::ids::{LeaseId, Revision};
+use iosdb_core::{LeaseId, Revision};
 use iosdb_store as store;
 use iosdb_store::{Keys, List, OperationReply, Range, Relation, Target, encode_list};
 

@@ -3,11 +3,10 @@
 use bytes::Bytes;
 use iosdb_client::driver::{Driver, DriverOptions};
 use iosdb_core::{
+    ClusterId, Index, NodeId, Revision, SessionId, Span,
     client::{ClientOptions, Outcome},
-    ids::{ClusterId, Index, NodeId, Revision, SessionId},
     message::{ANNOUNCEMENT, Body, ClientRequest, ClientResponse, ClusterFacts, Refusal, RequestKey},
     service::Access,
-    time::Span,
     wire::{Encoder, FrameReader, SmallPayloads},
 };
 use std::{

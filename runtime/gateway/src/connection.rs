@@ -6,7 +6,7 @@ use crate::{
     transport::{Closed, Event, Protocol, RECEIVE_TIMEOUT},
 };
 use bytes::BytesMut;
-use iosdb_core::{caller::Caller, time::Time};
+use iosdb_core::{Caller, Time};
 use std::rc::Rc;
 
 /// The first bytes of a connection that speaks HTTP/2. No method of HTTP/1.1 begins with them.

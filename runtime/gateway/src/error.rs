@@ -5,8 +5,8 @@
 pub(crate) use crate::code::Code;
 use bytes::Bytes;
 use iosdb_core::{
+    Revision,
     client::{Outcome, WhyNotDone},
-    ids::Revision,
     message::{AlarmKind, Refusal},
 };
 use iosdb_store::ExecutionError;

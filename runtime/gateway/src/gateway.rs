@@ -16,12 +16,9 @@ use crate::{
 use bytes::Bytes;
 use http::{Request, Response};
 use iosdb_core::{
-    caller::Caller,
+    Caller, ConnectionId, Input, Time,
     client::{Ask, Outcome},
-    ids::ConnectionId,
-    interface::Input,
     message::ClientResponse,
-    time::Time,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},

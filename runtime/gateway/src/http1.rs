@@ -20,7 +20,7 @@ use hyper::{
     server::conn::http1,
     service::Service,
 };
-use iosdb_core::time::{Span, Time};
+use iosdb_core::{Span, Time};
 use std::{
     cell::{RefCell, RefMut},
     convert::Infallible,

@@ -1,6 +1,6 @@
 //! The identifiers of calls, streams and requests. A connection has the core's [`ConnectionId`].
 
-use iosdb_core::ids::ConnectionId;
+use iosdb_core::ConnectionId;
 use std::ops::RangeInclusive;
 
 /// A call of a method of etcd. No number is used twice.

@@ -1,7 +1,7 @@
 //! What the gateway knows of its member without a request.
 
 use iosdb_core::{
-    ids::{NodeId, Revision},
+    NodeId, Revision,
     message::{Role, Status, Storage, Usage},
 };
 

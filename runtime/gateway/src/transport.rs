@@ -7,7 +7,7 @@ use crate::{error::Error, shared_replies::SharedReplies};
 use bytes::{Buf, Bytes, BytesMut};
 use http::{Request, Response, StatusCode};
 use hyper::rt::{Read, ReadBufCursor, Write};
-use iosdb_core::time::{Span, Time};
+use iosdb_core::{Span, Time};
 use std::{
     cell::RefCell,
     io,

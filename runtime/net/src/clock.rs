@@ -4,7 +4,7 @@
 //! came after another. `CLOCK_BOOTTIME` continues while a machine is suspended, as leases and expiry require. Systems
 //! without it use `CLOCK_MONOTONIC`.
 
-use iosdb_core::time::{Span, Time};
+use iosdb_core::{Span, Time};
 use rustix::time::{ClockId, clock_gettime};
 use std::time::Duration;
 

@@ -5,7 +5,7 @@
 //! binding waits for both.
 
 use crate::{clock::Clock, log_limiter::LogLimiter, names, pipe::Pipe, tls::Certificates};
-use iosdb_core::time::{Span, Time};
+use iosdb_core::{Span, Time};
 use mio::{
     Interest, Registry, Token,
     net::{TcpListener, TcpStream},

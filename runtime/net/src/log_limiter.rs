@@ -3,7 +3,7 @@
 //! The first events are logged, then one after each pause. Pauses double up to an hour, and each line says how many
 //! events were suppressed before it. After [`QUIET`] without an event the limit starts afresh.
 
-use iosdb_core::time::{Span, Time};
+use iosdb_core::{Span, Time};
 
 /// The first pause after a logged event.
 const PAUSE_MIN: Span = Span::secs(1);

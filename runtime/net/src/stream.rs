@@ -6,7 +6,7 @@ use crate::{
     read_buffer::ReadBuffer,
 };
 use iosdb_core::{
-    time::Span,
+    Span,
     wire::{Encoded, FrameError, FrameReader, Framed},
 };
 use mio::net::TcpStream;

@@ -6,7 +6,7 @@
 //! before the current deadline; it is set again for the next wait.
 
 use crate::clock::until;
-use iosdb_core::time::Time;
+use iosdb_core::Time;
 use mio::{Registry, Token};
 use std::{io, time::Duration};
 
@@ -80,7 +80,7 @@ impl Timer {
 mod tests {
     use super::*;
     use crate::clock::Clock;
-    use iosdb_core::time::Span;
+    use iosdb_core::Span;
     use mio::{Events, Poll};
 
     struct Fixture {

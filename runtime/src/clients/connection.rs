@@ -1,7 +1,7 @@
 //! One client connection, and the choice of its protocol.
 
 use super::native::Native;
-use iosdb_core::{caller::Caller, time::Time, wire::MAGIC};
+use iosdb_core::{Caller, Time, wire::MAGIC};
 use iosdb_gateway::Scope;
 use iosdb_net::{NATIVE_ALPN, Pipe, PipeError};
 use std::{net::SocketAddr, os::fd::BorrowedFd};

@@ -1,6 +1,6 @@
 //! The next deadline of each connection, ordered by time.
 
-use iosdb_core::{ids::ConnectionId, time::Time};
+use iosdb_core::{ConnectionId, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// At most one deadline per connection.

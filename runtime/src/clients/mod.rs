@@ -31,10 +31,8 @@ use crate::{
 };
 use connection::{Connection, Protocol};
 use iosdb_core::{
-    ids::ConnectionId,
-    interface::Input,
+    ConnectionId, Input, Time,
     message::{Certificate, ClientResponse, Refusals},
-    time::Time,
     wire::Encoder,
 };
 use iosdb_gateway::{Gateway, Scope};

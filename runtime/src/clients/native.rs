@@ -1,11 +1,8 @@
 //! The native protocol on one connection: frames become inputs of the node.
 
 use iosdb_core::{
-    caller::Caller,
-    ids::ConnectionId,
-    interface::Input,
+    Caller, ConnectionId, Input, Time,
     message::{ANNOUNCEMENT, Admin, Body, ClientRequest, ClientResponse, Refusal, RequestKey},
-    time::Time,
     wire::{Encoder, FrameError, FrameReader, SmallPayloads},
 };
 use iosdb_net::{PROGRESS_EVERY, Pipe};

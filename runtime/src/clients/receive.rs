@@ -7,7 +7,7 @@ use super::{
     native::Admission,
 };
 use crate::source::Source;
-use iosdb_core::{caller::Caller, ids::ConnectionId, interface::Input, time::Time};
+use iosdb_core::{Caller, ConnectionId, Input, Time};
 use iosdb_gateway::Gateway;
 use iosdb_net::{BATCH_MAX, PipeError, ReadBuffer, StreamError};
 use mio::Registry;

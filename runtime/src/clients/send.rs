@@ -8,7 +8,7 @@ use super::{
     table::Table,
 };
 use bytes::Bytes;
-use iosdb_core::{ids::ConnectionId, interface::Input, message::ClientResponse, time::Time, wire::Encoded};
+use iosdb_core::{ConnectionId, Input, Time, message::ClientResponse, wire::Encoded};
 use iosdb_gateway::Gateway;
 use iosdb_net::BATCH_MAX;
 use std::{collections::VecDeque, io};

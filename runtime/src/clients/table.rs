@@ -18,9 +18,8 @@ use super::{
 };
 use crate::metrics::{Counter, Registry};
 use iosdb_core::{
-    ids::ConnectionId,
+    ConnectionId, Span, Time,
     message::{Filled, Refusals},
-    time::{Span, Time},
 };
 use iosdb_gateway::Gateway;
 use iosdb_net::{LogLimiter, Slab};

@@ -8,9 +8,8 @@ mod monitor;
 pub(crate) use monitor::Monitor;
 
 use iosdb_core::{
-    ids::NodeId,
+    NodeId, Span,
     message::{Certificate, Filled, Host, Report, Role, Status, Storage},
-    time::Span,
 };
 
 /// Entries by which a member may lag: the widest window.

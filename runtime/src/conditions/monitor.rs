@@ -2,9 +2,8 @@
 
 use super::{ALL, Condition};
 use iosdb_core::{
-    ids::Index,
+    Index, Span, Time,
     message::{Refusals, Report},
-    time::{Span, Time},
 };
 use iosdb_net::LogLimiter;
 use std::collections::VecDeque;

@@ -4,7 +4,7 @@
 //! mounted there. A process that used paths would then write into a foreign directory. The handle always leads to the
 //! directory that was locked, even if it is moved, and fails once it is deleted.
 
-use iosdb_core::interface::FileId;
+use iosdb_core::FileId;
 use rustix::{
     fs::{AtFlags, Mode, OFlags, Stat, openat, renameat, statat, unlinkat},
     io::retry_on_intr,

@@ -3,12 +3,9 @@
 use super::{formatting::UNFINISHED, *};
 use crate::server;
 use iosdb_core::{
+    Configuration, ConfigurationDraft, DiskAction, DiskNonce, JournalOptions,
     backup::{DISTANCE, RestoredLeases},
-    configuration::{Configuration, ConfigurationDraft},
-    ids::DiskNonce,
-    interface::DiskAction,
     journal::{self, Journal},
-    options::JournalOptions,
     service::Machine,
 };
 use iosdb_store::Store;

@@ -13,7 +13,7 @@
 
 use crate::directory::Folder;
 use bytes::Bytes;
-use iosdb_core::interface::FileId;
+use iosdb_core::FileId;
 use std::{fs::File, io, os::unix::fs::FileExt};
 
 /// Alignment of offsets, lengths and memory. A device with larger blocks refuses the first read.

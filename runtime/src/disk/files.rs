@@ -8,11 +8,7 @@ use super::{
 };
 use crate::directory::{Folder, disk_error, is_shortage};
 use bytes::Bytes;
-use iosdb_core::{
-    interface::{DiskAction, DiskError, DiskResult, FileId},
-    message::Storage,
-    time::{Span, Time},
-};
+use iosdb_core::{DiskAction, DiskError, DiskResult, FileId, Span, Time, message::Storage};
 use iosdb_net::clock::Clock;
 use rustix::fs::{OFlags, fstat};
 use std::{

@@ -1,11 +1,7 @@
 //! The state of a data directory, shared by the threads that write to it and the thread that watches it.
 
 use super::{files::OpenFile, watch::has_stalled};
-use iosdb_core::{
-    interface::FileId,
-    message::Storage,
-    time::{Span, Time},
-};
+use iosdb_core::{FileId, Span, Time, message::Storage};
 use iosdb_net::LogLimiter;
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -23,18 +23,13 @@ pub use files::Files;
 pub use persistence::Persistence;
 pub(crate) use sync_times::SyncTimes;
 
-use crate::conditions::STALL_TIMEOUT;
 use crate::{
+    conditions::STALL_TIMEOUT,
     directory::Directory,
     metrics::{Gauge, Histogram, Registry, seconds},
 };
 use health::DiskHealth;
-use iosdb_core::{
-    ids::OpId,
-    interface::{DiskAction, DiskResult, FileId, ReadDisk},
-    message::Storage,
-    time::{Span, Time},
-};
+use iosdb_core::{DiskAction, DiskResult, FileId, OpId, ReadDisk, Span, Time, message::Storage};
 use iosdb_net::clock::Clock;
 use mio::Waker;
 use std::{
@@ -245,7 +240,7 @@ impl Drop for Worker {
 mod tests {
     use super::*;
     use bytes::Bytes;
-    use iosdb_core::ids::NodeId;
+    use iosdb_core::NodeId;
     use mio::{Events, Poll, Token};
 
     const SEGMENT: FileId = FileId::Segment(1);

@@ -1,7 +1,7 @@
 //! The 99th percentile of the duration of recent group commits.
 
 use crate::conditions::SLOW_SYNC;
-use iosdb_core::time::{Span, Time};
+use iosdb_core::{Span, Time};
 
 /// Upper bounds of the buckets, in microseconds. Longer durations are counted after the last bucket.
 pub(super) const BOUNDS_US: [u64; 14] =

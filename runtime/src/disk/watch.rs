@@ -21,7 +21,7 @@
 
 use super::{STALL_TIMEOUT, health::DiskHealth};
 use crate::directory::{Directory, Folder};
-use iosdb_core::{interface::FileId, message::Storage, time::Time};
+use iosdb_core::{FileId, Time, message::Storage};
 use iosdb_net::clock::Clock;
 use mio::Waker;
 use rustix::fs::{Stat, StatVfsMountFlags, Timespec, Timestamps, UTIME_NOW, fstat, fstatvfs, futimens};

@@ -17,7 +17,7 @@ use super::{
 };
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request};
-use iosdb_core::{ids::Revision, service::Access};
+use iosdb_core::{Revision, service::Access};
 use iosdb_gateway::percent_decoded;
 use iosdb_store::{Brief, Operation, OperationReply, Reply, Transaction, encode};
 

@@ -10,12 +10,7 @@ use crate::{
     seam::Diagnostics,
 };
 use http::Uri;
-use iosdb_core::{
-    client::Ask,
-    message::ReadMode,
-    service::Access,
-    time::{Span, Time},
-};
+use iosdb_core::{Span, Time, client::Ask, message::ReadMode, service::Access};
 use iosdb_gateway::{Gateway, HttpRequest, HttpRequestId, Version};
 use std::{collections::BTreeMap, sync::atomic::Ordering};
 

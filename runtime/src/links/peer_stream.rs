@@ -2,10 +2,8 @@
 
 use bytes::Bytes;
 use iosdb_core::{
-    ids::View,
+    Options, Time, View,
     message::PeerMessage,
-    options::Options,
-    time::Time,
     wire::{ECHO, Encoded, Encoder, FrameError, LinkReader, Outbox, Received},
 };
 use iosdb_net::{Pipe, ReadBuffer, StreamError};

@@ -26,11 +26,8 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    ids::{NodeId, NodeSet},
-    interface::Input,
+    Input, NodeId, NodeSet, Options, Span, Time,
     message::PeerMessage,
-    options::Options,
-    time::{Span, Time},
     wire::{FrameError, Kind},
 };
 use iosdb_net::{

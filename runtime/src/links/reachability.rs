@@ -4,10 +4,7 @@
 //! repeated after pauses that double up to an hour, and another when the member is reached again. *Reached* means that
 //! the member has sent a Hello: an open port alone may belong to another program.
 
-use iosdb_core::{
-    ids::{NodeId, NodeSet},
-    time::{Span, Time},
-};
+use iosdb_core::{NodeId, NodeSet, Span, Time};
 use iosdb_net::LogLimiter;
 use std::collections::BTreeMap;
 

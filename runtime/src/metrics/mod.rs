@@ -20,7 +20,7 @@ pub(crate) use prometheus_client::{
 };
 
 use crate::seam::Diagnostics;
-use iosdb_core::time::Span;
+use iosdb_core::Span;
 use prometheus_client::{
     encoding::{EncodeMetric, MetricEncoder, prometheus_text},
     metrics::{MetricType, TypedMetric, gauge},

@@ -3,7 +3,7 @@
 use super::{Registry, seconds};
 use crate::{conditions, seam::Diagnostics};
 use iosdb_core::{
-    histogram::{Histogram, Latencies},
+    Histogram, Latencies,
     message::{Report, Role, Storage},
 };
 use prometheus_client::{

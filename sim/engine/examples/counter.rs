@@ -1,6 +1,6 @@
 //! A replicated counter with a bug that only a fault reveals. `docs/your-own-service.md` tells the story.
 
-use iosdb_core::{ids::Revision, service::*};
+use iosdb_core::{Revision, service::*};
 use iosdb_sim::{Bounds, Request, Simulation};
 
 /// Adds the lengths of requests, and remembers the largest.

@@ -8,7 +8,7 @@
 //! The hash is one folded multiplication per word (the idea of wyhash). A decision costs a few nanoseconds, a tenth of
 //! what a cryptographic generator would need.
 
-use iosdb_core::time::Span;
+use iosdb_core::Span;
 
 /// The kind of a decision. Two streams never share a key, whatever their words are.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -6,7 +6,7 @@ use crate::{
     outcome::Outcome,
     scenario::Scenario,
 };
-use iosdb_core::time::Time;
+use iosdb_core::Time;
 use std::{
     cell::RefCell,
     panic::{AssertUnwindSafe, catch_unwind},

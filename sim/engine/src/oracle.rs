@@ -4,7 +4,7 @@
 //! messages sent, bytes that became durable, replies, and trace events. Most of them live in [`crate::ghost`] and check
 //! after every event. `linearizability`, `liveness` and `determinism` need a whole run and are decided at its end.
 
-use iosdb_core::time::Time;
+use iosdb_core::Time;
 use std::{fmt, str::FromStr};
 
 macro_rules! oracles {

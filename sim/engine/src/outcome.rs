@@ -5,7 +5,7 @@ use crate::{
     oracle::{Checks, Violation},
     scenario::{Expect, MessageKind, Scenario},
 };
-use iosdb_core::time::Time;
+use iosdb_core::Time;
 
 /// The category of a counter. Sweeps report a [`CounterKind::Fault`] that stayed zero as a fault that was never
 /// injected.

@@ -238,7 +238,7 @@ mod tests {
         outcome::Counter,
         world::{Moment, World},
     };
-    use iosdb_core::time::Time;
+    use iosdb_core::Time;
     use std::cell::Cell;
 
     /// Replaces the world.
@@ -370,7 +370,7 @@ mod tests {
         assert_eq!(compared("a b c", "a b c"), "two traces of it are equal");
         assert_eq!(compared("a b c", "a x c"), "event 2 is \"b\" in one trace of it and \"x\" in another");
         assert_eq!(compared("a b", "a"), "event 2 is \"b\" in one trace of it and nothing more in another");
-        let scenario = Scenario { run: iosdb_core::time::Span::millis(300), ..Scenario::default() };
+        let scenario = Scenario { run: iosdb_core::Span::millis(300), ..Scenario::default() };
         let mut trace = || World::default().trace(&scenario);
         assert!(trace().len() > 10 && first_difference(&mut trace).contains("equal"));
     }

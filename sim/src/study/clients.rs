@@ -3,9 +3,8 @@
 use super::cluster::{Cluster, Content, Scheduled, WARM_UP};
 use bytes::Bytes;
 use iosdb_core::{
+    ConnectionId, NodeId, Span, Time,
     client::{Ask, Client, ClientInput, ClientOptions, ClientOutput, EndpointId, OperationId, Outcome},
-    ids::{ConnectionId, NodeId},
-    time::{Span, Time},
 };
 use iosdb_sim::internals::{
     choice::Stream,

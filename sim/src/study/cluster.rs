@@ -15,12 +15,9 @@ use super::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    Node, NodeConfig,
-    ids::{ConnectionId, DiskNonce, NodeId, NodeSet, OpId, View},
-    interface::{DiskAction, DiskResult, Input, Note, Output, Timer},
-    journal,
+    ConnectionId, DiskAction, DiskNonce, DiskResult, Input, Node, NodeConfig, NodeId, NodeSet, Note, OpId, Output,
+    Span, Time, Timer, View, journal,
     message::{ClientRequest, ClientResponse, PeerMessage},
-    time::{Span, Time},
     wire::{Encoder, Framed},
 };
 use iosdb_sim::internals::{

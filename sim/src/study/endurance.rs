@@ -11,7 +11,7 @@ use super::{
     meter::Figures,
     setup::{Conditions, Fault, MODES, Setup},
 };
-use iosdb_core::time::Span;
+use iosdb_core::Span;
 use std::fmt::Write;
 
 /// The number of stretches in a run.

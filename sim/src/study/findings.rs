@@ -6,7 +6,7 @@ use super::{
     meter::Figures,
     setup::{Fault, MODES, Mode, Setup},
 };
-use iosdb_core::options::Participant;
+use iosdb_core::Participant;
 
 /// Maximum time without a leader, in election timeouts.
 pub const OUTAGE_MAX: f64 = 4.0;

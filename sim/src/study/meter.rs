@@ -1,6 +1,6 @@
 //! Counters of a measured run, and the figures computed from them.
 
-use iosdb_core::time::{Span, Time};
+use iosdb_core::{Span, Time};
 use iosdb_sim::internals::scenario::MessageKind;
 use std::collections::BTreeMap;
 

@@ -1,11 +1,8 @@
 //! The parameters of a measured run: the cluster, its conditions, and the fault.
 
 use iosdb_core::{
-    configuration::{Configuration, ConfigurationDraft, ConfigurationError},
-    ids::NodeId,
-    options::{Delegate, JournalOptions, Options, Participant, Thrifty},
-    quorum::{MEMBERS_MAX, QuorumSpec},
-    time::Span,
+    Configuration, ConfigurationDraft, ConfigurationError, Delegate, JournalOptions, MEMBERS_MAX, NodeId, Options,
+    Participant, QuorumSpec, Span, Thrifty,
 };
 use iosdb_sim::internals::world::addresses_of;
 

@@ -5,7 +5,7 @@ use super::{
     findings::{Finding, gaps_in_timeouts},
     setup::{Fault, Setup},
 };
-use iosdb_core::time::Span;
+use iosdb_core::Span;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Table {

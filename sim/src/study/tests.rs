@@ -5,7 +5,7 @@ use super::{
     setup::MODES,
     *,
 };
-use iosdb_core::time::Span;
+use iosdb_core::Span;
 
 fn small(parts: &[Part], nodes: &[u8]) -> Plan {
     Plan {

@@ -11,7 +11,7 @@
 //! from one sender stay in order because both links have the same rate. All arithmetic uses whole nanoseconds, rounded
 //! up.
 
-use iosdb_core::time::{Span, Time};
+use iosdb_core::{Span, Time};
 
 /// The capacity of a sender's buffer, as the time needed to send its contents. Further frames are lost.
 pub const BACKLOG_MAX: Span = Span::secs(60);

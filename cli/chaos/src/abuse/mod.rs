@@ -25,7 +25,7 @@ use iosdb::{
     output::{data, line},
 };
 use iosdb_client::driver::{ask_status, find_cluster};
-use iosdb_core::{service::Access, time::Span};
+use iosdb_core::{Span, service::Access};
 use iosdb_harness::Addresses;
 use iosdb_server::{ClientLimits, Persistence, raise_file_limit};
 use iosdb_store::{Operation, encode};

@@ -2,7 +2,7 @@
 
 use super::*;
 use iosdb_client::Value;
-use iosdb_core::ids::LeaseId;
+use iosdb_core::LeaseId;
 
 fn at(millis: u64) -> Time {
     Time::ZERO + Span::millis(millis)

@@ -6,8 +6,8 @@ use iosdb::{
 };
 use iosdb_client::driver::{Completion, Driver, DriverOptions};
 use iosdb_core::{
+    Span, Time,
     client::{Ask, ClientOptions, OperationId, Outcome, WhyUnknown},
-    time::{Span, Time},
 };
 use iosdb_store::{Operation, encode};
 use std::collections::{BTreeMap, BTreeSet};

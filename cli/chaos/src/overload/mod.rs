@@ -20,7 +20,7 @@ use iosdb::{
     output::notice,
 };
 use iosdb_client::{Store, StoreError};
-use iosdb_core::{ids::LeaseId, time::Span};
+use iosdb_core::{LeaseId, Span};
 use iosdb_net::clock::Clock;
 use load::Writers;
 use report::{Refreshes, Report, Step};

@@ -1,7 +1,7 @@
 //! Draws goodput and latency over the offered load, as SVG.
 
 use super::report::{Report, Step};
-use iosdb_core::time::Span;
+use iosdb_core::Span;
 use plotters::{coord::Shift, prelude::*};
 use std::error::Error;
 

@@ -7,7 +7,7 @@ use iosdb::{
     options::{Format, Global},
     output::{columns, data, format_span, line},
 };
-use iosdb_core::time::Span;
+use iosdb_core::Span;
 use serde_json::{Value, json};
 
 /// The least goodput at the highest load, as a share of the best step.

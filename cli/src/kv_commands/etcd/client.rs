@@ -2,10 +2,7 @@
 
 use super::stream::{Stream, Tls};
 use iosdb_client::driver::connect;
-use iosdb_core::{
-    ids::LeaseId,
-    time::{Span, Time},
-};
+use iosdb_core::{LeaseId, Span, Time};
 use iosdb_gateway::{
     client::{CallError, Client, ClientCall},
     messages::{

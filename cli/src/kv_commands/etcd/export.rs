@@ -21,7 +21,7 @@ use crate::{
     output::line,
 };
 use bytes::Bytes;
-use iosdb_core::ids::{LeaseId, Revision};
+use iosdb_core::{LeaseId, Revision};
 use iosdb_gateway::messages::{
     etcdserverpb::{DeleteRangeRequest, LeaseGrantRequest, PutRequest},
     mvccpb::KeyValue,

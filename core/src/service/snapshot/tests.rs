@@ -49,7 +49,7 @@ fn a_snapshot_holds_the_configuration_of_its_index_and_the_next_one() {
     assert_eq!(load.history.parts().len(), 2);
     let whole = load.snapshot();
     let other = Configuration::new(ConfigurationDraft { application: "counter".into(), ..Default::default() }).unwrap();
-    assert_eq!(Restorer::begin(&load.machine, &other).take(&whole[0]), Err(BadSnapshot), "of another cluster");
+    assert_eq!(Restorer::begin(&load.machine, &other).take(&whole[0]), Err(SnapshotError), "of another cluster");
 }
 
 #[test]
@@ -71,7 +71,7 @@ fn no_state_counts_so_far_that_it_overflows() {
     };
     assert_eq!(restore(head(COUNT_MAX, COUNT_MAX), &[]), Ok(()));
     for [index, time] in [[COUNT_MAX + 1, 0], [0, COUNT_MAX + 1]] {
-        assert_eq!(restore(head(index, time), &[]), Err(BadSnapshot));
+        assert_eq!(restore(head(index, time), &[]), Err(SnapshotError));
     }
     let part = |tag: u8, words: &[u64]| {
         let words = words.iter().flat_map(|word| word.to_le_bytes());
@@ -79,5 +79,5 @@ fn no_state_counts_so_far_that_it_overflows() {
     };
     let session = |index, mark| part(1, &[index, 0, 0, mark]);
     assert_eq!(restore(head(7, 0), &[session(7, u64::MAX)]), Ok(()), "a client may acknowledge any number");
-    assert_eq!(restore(head(7, 0), &[session(8, 0)]), Err(BadSnapshot), "a session of a later batch");
+    assert_eq!(restore(head(7, 0), &[session(8, 0)]), Err(SnapshotError), "a session of a later batch");
 }

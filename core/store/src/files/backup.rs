@@ -18,10 +18,7 @@ use alloc::{
     vec,
     vec::Vec,
 };
-use iosdb_core::{
-    ids::{ClusterId, Index, NodeId, Revision},
-    service::snapshot::BadSnapshot,
-};
+use iosdb_core::{ClusterId, Index, NodeId, Revision, service::SnapshotError};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
@@ -97,12 +94,12 @@ impl Encoder {
     }
 
     /// Returns the next bytes. There may be none.
-    pub fn block(&mut self, block: &[u8]) -> Result<Vec<u8>, BadSnapshot> {
+    pub fn block(&mut self, block: &[u8]) -> Result<Vec<u8>, SnapshotError> {
         self.filter.take(block).inspect(|bytes| self.checksum.add(bytes))
     }
 
     /// Returns the last bytes.
-    pub fn finish(mut self) -> Result<Vec<u8>, BadSnapshot> {
+    pub fn finish(mut self) -> Result<Vec<u8>, SnapshotError> {
         let last = self.filter.finish()?;
         self.checksum.add(&last);
         Ok([&last[..], &self.checksum.end()].concat())

@@ -15,10 +15,7 @@ use alloc::{
     format,
     string::{String, ToString},
 };
-use iosdb_core::{
-    ids::{ClusterId, LeaseId, Revision},
-    time::Span,
-};
+use iosdb_core::{ClusterId, LeaseId, Revision, Span};
 use serde_json::{Map, Value, json};
 
 /// The name of this format, in the first line.

@@ -7,10 +7,7 @@ use super::{
     waiter::{PERMITS_MAX, WaitError, Waiter},
 };
 use alloc::{string::String, vec::Vec};
-use iosdb_core::{
-    ids::LeaseId,
-    time::{Span, Time},
-};
+use iosdb_core::{LeaseId, Span, Time};
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClaimOptions {

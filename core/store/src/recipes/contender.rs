@@ -15,9 +15,8 @@ use crate::{Operation, Transaction, codec::encode_list};
 use alloc::vec::Vec;
 use bytes::Bytes;
 use iosdb_core::{
+    LeaseId, Span, Time,
     client::{Ask, OperationId, Outcome, WhyNotDone},
-    ids::LeaseId,
-    time::{Span, Time},
 };
 
 /// How long the deletion of the key may take. It is submitted once: a repetition could delete the key of a later call

@@ -10,9 +10,8 @@ use crate::{ExecutionError, List, Operation, codec::encode_list};
 use alloc::string::{String, ToString};
 use bytes::Bytes;
 use iosdb_core::{
+    LeaseId, Span, Time,
     client::{Ask, OperationId, Outcome},
-    ids::LeaseId,
-    time::{Span, Time},
 };
 use rand_chacha::{
     ChaCha8Rng,

@@ -34,10 +34,9 @@ pub use waiter::{Fence, PERMITS_MAX, Target};
 use alloc::{string::String, vec::Vec};
 use bytes::Bytes;
 use iosdb_core::{
+    Revision, Time,
     client::{Ask, OperationId, Outcome, WatchId},
-    ids::Revision,
     message::Refusal,
-    time::Time,
 };
 
 #[cfg(doc)]

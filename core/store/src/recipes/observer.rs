@@ -14,10 +14,7 @@ use alloc::{
     vec::Vec,
 };
 use bytes::Bytes;
-use iosdb_core::{
-    ids::{LeaseId, Revision},
-    time::Time,
-};
+use iosdb_core::{LeaseId, Revision, Time};
 
 /// The holder of a lock or the leader of an election.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -8,10 +8,9 @@ use alloc::{
 };
 use bytes::Bytes;
 use iosdb_core::{
+    Revision, Span, Time,
     client::{Ask, OperationId, Outcome, WatchId, WhyNotDone},
-    ids::Revision,
     message::ReadMode,
-    time::{Span, Time},
 };
 
 /// The shortest time between two attempts. It matters for failures that come at once, such as a full queue. Most others

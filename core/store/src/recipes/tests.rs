@@ -7,11 +7,10 @@ use crate::{Event, Keys, List, Operation, Store, Watch, request::encode};
 use alloc::{boxed::Box, format, string::ToString};
 use expect_test::{Expect, expect};
 use iosdb_core::{
+    Index, Span,
     client::{WhyNotDone, WhyUnknown},
-    ids::Index,
     message::Refusal,
     service::{Applied, Service},
-    time::Span,
 };
 
 const TTL: Span = Span::secs(9);

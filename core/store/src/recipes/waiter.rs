@@ -28,10 +28,9 @@ use alloc::{
 };
 use bytes::Bytes;
 use iosdb_core::{
+    LeaseId, Revision, Time,
     client::{Ask, OperationId, Outcome, WatchId, WhyNotDone},
-    ids::{LeaseId, Revision},
     message::Refusal,
-    time::Time,
 };
 
 /// Maximum number of permits of a semaphore. Each read of the queue returns as many keys.

@@ -2,7 +2,7 @@
 
 use crate::codec::{Codec, Cursor, push_bytes, push_words};
 use alloc::vec::Vec;
-use iosdb_core::ids::{LeaseId, Revision};
+use iosdb_core::{LeaseId, Revision};
 
 /// A key, or an interval of keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -15,7 +15,7 @@ use crate::codec::{Codec, List};
 use alloc::{collections::BTreeSet, vec::Vec};
 use bytes::Bytes;
 use core::fmt;
-use iosdb_core::{ids::Revision, service::Access};
+use iosdb_core::{Revision, service::Access};
 
 /// Maximum number of operations in one request, those inside of [`Operation::If`] included. Etcd has no fixed limit;
 /// its default is 128.

@@ -27,11 +27,7 @@
 use super::{Attach, Compare, Keys, Part, Put, Range, arguments::flags};
 use crate::codec::{Codec, Cursor, List, push_bytes, push_numbers, push_words};
 use alloc::vec::Vec;
-use iosdb_core::{
-    ids::{LeaseId, Revision},
-    message::Alarm,
-    time::Span,
-};
+use iosdb_core::{LeaseId, Revision, Span, message::Alarm};
 
 /// An operation of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -3,7 +3,7 @@
 use super::{Keys, Operation, Part, Range};
 use crate::codec::{Codec, Cursor, List, push_bytes, push_numbers};
 use alloc::vec::Vec;
-use iosdb_core::ids::{LeaseId, Revision};
+use iosdb_core::{LeaseId, Revision};
 
 /// A condition on every key of an interval. If the interval has no key, the condition is checked once, with all numbers
 /// 0. A condition on the value then fails.

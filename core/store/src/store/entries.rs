@@ -183,7 +183,7 @@ mod tests {
     use super::*;
     use crate::{Metadata, store::Position};
     use alloc::{boxed::Box, format, string::String};
-    use iosdb_core::ids::Revision;
+    use iosdb_core::Revision;
     use rand_chacha::{
         ChaCha8Rng,
         rand_core::{RngCore, SeedableRng},

@@ -6,10 +6,7 @@ use super::{
 };
 use crate::{Event, Metadata, Pair, REPLY_MAX, Watch, codec::Codec};
 use alloc::vec::Vec;
-use iosdb_core::{
-    ids::{LeaseId, Revision},
-    service::EventCursor,
-};
+use iosdb_core::{LeaseId, Revision, service::EventCursor};
 
 /// Maximum number of changes that are looked at in one call.
 const CHANGES_MAX: usize = 10_000;

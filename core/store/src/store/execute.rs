@@ -14,12 +14,7 @@ use crate::{
 };
 use alloc::{boxed::Box, format, string::ToString, vec::Vec};
 use core::mem;
-use iosdb_core::{
-    ids::{LeaseId, Revision},
-    message::Alarm,
-    service::Applied,
-    time::Span,
-};
+use iosdb_core::{LeaseId, Revision, Span, message::Alarm, service::Applied};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Before each batch, leases that are over end until this many keys are deleted. The last one may exceed it. The rest

@@ -11,7 +11,7 @@ use alloc::{
     vec::Vec,
 };
 use core::ops::{Bound, Range};
-use iosdb_core::{ids::Revision, service::hash_words};
+use iosdb_core::{Revision, service::hash_words};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Changes in one allocation, which is made at its final size.

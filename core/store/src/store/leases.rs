@@ -8,12 +8,8 @@ use crate::{reply::DELETIONS_MAX, watch::deletion_bytes};
 use alloc::collections::{BTreeMap, BTreeSet};
 use core::ops::Bound;
 use iosdb_core::{
-    ids::LeaseId,
-    service::{
-        capture::{Capture, Captured},
-        hash_words,
-    },
-    time::{Span, Time},
+    LeaseId, Span, Time,
+    service::{Capture, Captured, hash_words},
 };
 
 /// The shortest time to live. A client needs some time to refresh a lease.

@@ -26,12 +26,10 @@ use core::mem;
 use entries::Entries;
 use history::{History, Position};
 use iosdb_core::{
+    Configuration, HISTORY_BYTES, LeaseId, Revision, Time,
     backup::RestoredLeases,
-    configuration::{Configuration, HISTORY_BYTES},
-    ids::{LeaseId, Revision},
     message::{Alarm, Filled, Usage},
     service::{Access, Applied, Captured, EventCursor, KeyRange, RequestError, Service, hash_words},
-    time::Time,
 };
 use key::Key;
 use leases::Leases;

@@ -13,11 +13,7 @@
 use super::{ENTRY_BYTES, Entry, Key, Store, leases::LEASE_BYTES};
 use crate::{Attach, List, Operation, Put, reply::Writer};
 use alloc::vec::Vec;
-use iosdb_core::{
-    ids::{LeaseId, Revision},
-    message::AlarmKind,
-    service::RequestError,
-};
+use iosdb_core::{LeaseId, Revision, message::AlarmKind, service::RequestError};
 
 /// Bytes by which a request may lengthen values that exist.
 const SLACK: u64 = 64;

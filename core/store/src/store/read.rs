@@ -7,7 +7,7 @@ use crate::{
 };
 use alloc::vec::Vec;
 use core::{cmp::Ordering, ops::Bound};
-use iosdb_core::ids::Revision;
+use iosdb_core::Revision;
 
 /// Maximum number of keys that one range visits. The reply then says where to go on, so that others do not wait behind
 /// a long read.

@@ -4,12 +4,7 @@ use super::{Entry, History, Position, Store, leases::Expiry};
 use crate::Metadata;
 use alloc::vec::Vec;
 use core::ops::Bound;
-use iosdb_core::{
-    backup::RestoredLeases,
-    ids::{LeaseId, Revision},
-    service::snapshot::COUNT_MAX,
-    time::Time,
-};
+use iosdb_core::{LeaseId, Revision, Time, backup::RestoredLeases, service::COUNT_MAX};
 use xxhash_rust::xxh3::xxh3_64;
 
 impl Store {

@@ -22,10 +22,9 @@ use crate::{
 use alloc::{boxed::Box, vec::Vec};
 use core::ops::{Bound, Range};
 use iosdb_core::{
-    ids::{LeaseId, Revision},
+    LeaseId, Revision, Span, Time,
     message::Alarm,
-    service::{Captured, capture::Capture, snapshot::COUNT_MAX},
-    time::{Span, Time},
+    service::{COUNT_MAX, Capture, Captured},
 };
 use xxhash_rust::xxh3::xxh3_64;
 

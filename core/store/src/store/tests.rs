@@ -7,7 +7,7 @@ use crate::{
     *,
 };
 use alloc::{format, string::String, vec};
-use iosdb_core::{ids::Index, time::Span};
+use iosdb_core::{Index, Span};
 
 mod quota;
 mod random;

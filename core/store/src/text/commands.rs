@@ -9,11 +9,7 @@ use alloc::{
     vec::Vec,
 };
 use core::str::FromStr;
-use iosdb_core::{
-    ids::{LeaseId, Revision},
-    time::Span,
-    units::duration_or_seconds,
-};
+use iosdb_core::{LeaseId, Revision, Span, units::duration_or_seconds};
 
 /// A text command, for help and completion.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -15,7 +15,7 @@ use alloc::{
     string::{String, ToString},
     vec::Vec,
 };
-use iosdb_core::ids::Revision;
+use iosdb_core::Revision;
 
 const FIELDS: [&str; 5] = ["value", "version", "created", "modified", "lease"];
 const RELATIONS: [(&str, Relation); 4] =

@@ -6,9 +6,8 @@ use crate::{
     request::{OPERATIONS_MAX, encode},
 };
 use iosdb_core::{
-    ids::Index,
+    Index, Time,
     service::{Applied, Service},
-    time::Time,
 };
 
 /// A store that executes one line after the other.

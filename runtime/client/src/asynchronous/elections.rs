@@ -3,7 +3,7 @@
 use super::locks::{Lease, Lock, LockGuard, Proclamation, Progress, RunningRecipe};
 use crate::{error::StoreError, monitor::monitor};
 use bytes::Bytes;
-use iosdb_core::ids::Revision;
+use iosdb_core::Revision;
 use iosdb_store::{
     By, Keys, Operation, OperationReply, Order, Range,
     recipes::{Leader, Observer, RecipeInput},

@@ -10,11 +10,7 @@ use crate::{
     worker::{TaskId, Worker},
 };
 use bytes::Bytes;
-use iosdb_core::{
-    client::WhyNotDone,
-    ids::{LeaseId, Revision},
-    time::{Span, Time},
-};
+use iosdb_core::{LeaseId, Revision, Span, Time, client::WhyNotDone};
 use iosdb_net::clock::Clock;
 use iosdb_store::recipes::{
     Claim, ClaimOptions, End, Fence, Holding, Leader, PERMITS_MAX, Recipe, RecipeInput, RecipeOutput, Report, Target,

@@ -9,9 +9,8 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
+    LeaseId, Revision, Span,
     client::{self, ClientOptions},
-    ids::{LeaseId, Revision},
-    time::Span,
 };
 use iosdb_store as store;
 use iosdb_store::{

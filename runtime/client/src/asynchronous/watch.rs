@@ -9,8 +9,8 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
+    Revision,
     client::{WatchEnd, WhyNotDone},
-    ids::Revision,
 };
 use iosdb_store::{Event, List};
 use std::{

@@ -2,7 +2,7 @@
 
 use super::block_on;
 use crate::{asynchronous, entry::LeaseState, error::StoreError, transaction::Compare};
-use iosdb_core::ids::{LeaseId, Revision};
+use iosdb_core::{LeaseId, Revision};
 use iosdb_store::recipes::{Fence, Leader};
 use std::{ops::Deref, time::Duration};
 

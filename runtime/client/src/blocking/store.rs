@@ -7,10 +7,7 @@ use crate::{
     error::StoreError,
     transaction::{Committed, Transaction},
 };
-use iosdb_core::{
-    client::ClientOptions,
-    ids::{LeaseId, Revision},
-};
+use iosdb_core::{LeaseId, Revision, client::ClientOptions};
 use iosdb_store::recipes::{Recipe, Report};
 use std::time::Duration;
 

@@ -4,11 +4,9 @@
 //! the node belongs to the intended cluster.
 
 use iosdb_core::{
-    caller::Caller,
+    Caller, ClusterId, Span, Time,
     client::ClusterChoice,
-    ids::ClusterId,
     message::{Admin, Body, ClientRequest, ClientResponse, Report, Status},
-    time::{Span, Time},
     wire::{Encoder, FrameError, FrameReader, Kind, SmallPayloads},
 };
 use iosdb_net::{

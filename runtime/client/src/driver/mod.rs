@@ -35,13 +35,12 @@ use bytes::Bytes;
 use direct::{OTHER_CLUSTER, unreadable};
 use inputs::Inputs;
 use iosdb_core::{
+    ClusterId, Revision, Span, Time,
     client::{
         Ask, Client, ClientInput, ClientNote, ClientOptions, ClientOutput, EndpointId, OperationId, Outcome, WatchEnd,
         WatchId,
     },
-    ids::{ClusterId, Revision},
     message::ClientResponse,
-    time::{Span, Time},
     wire::Encoder,
 };
 use iosdb_net::{

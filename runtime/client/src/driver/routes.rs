@@ -5,7 +5,7 @@
 //! any lane or none; lanes ignore responses that they do not expect.
 
 use iosdb_core::{
-    ids::SessionId,
+    SessionId,
     message::{Body, ClientRequest, ClientResponse, RequestKey},
 };
 use std::collections::BTreeMap;
@@ -79,10 +79,7 @@ impl Routes {
 mod tests {
     use super::*;
     use bytes::Bytes;
-    use iosdb_core::{
-        ids::{Index, Revision, Sequence},
-        time::Span,
-    };
+    use iosdb_core::{Index, Revision, Sequence, Span};
 
     fn session(index: u64) -> SessionId {
         SessionId { index: Index(index), position: 0 }

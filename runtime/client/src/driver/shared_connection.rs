@@ -1,6 +1,6 @@
 //! One connection of a [`Driver`](super::Driver), and the lanes that share it.
 
-use iosdb_core::{client::EndpointId, message::ClientResponse, time::Time};
+use iosdb_core::{Time, client::EndpointId, message::ClientResponse};
 use iosdb_net::Stream;
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -13,9 +13,8 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
+    Revision, Span, Time,
     client::{Ask, ClientOptions, Outcome},
-    ids::Revision,
-    time::{Span, Time},
 };
 use iosdb_net::{clock::Clock, random};
 use iosdb_store::{

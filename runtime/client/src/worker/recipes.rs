@@ -3,8 +3,8 @@
 use super::TaskId;
 use crate::driver::{Driver, WatchEvent};
 use iosdb_core::{
+    Time,
     client::{OperationId, Outcome, WatchId},
-    time::Time,
 };
 use iosdb_store::recipes::{End, Recipe, RecipeInput, RecipeOutput, Report};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -7,8 +7,8 @@ use crate::{
     monitor::Publisher,
 };
 use iosdb_core::{
+    Time,
     client::{OperationId, Outcome, WatchId, WhyNotDone},
-    time::Time,
 };
 use std::{
     collections::{BTreeMap, VecDeque},

@@ -2,7 +2,7 @@
 
 use super::{
     inbox::{CallEvent, Inbox},
-    shared::{CallOutput, Shared},
+    state::{CallOutput, Shared},
 };
 use crate::{
     error::Error,
@@ -12,11 +12,7 @@ use crate::{
     version::Version,
 };
 use bytes::Bytes;
-use iosdb_core::{
-    caller::Caller,
-    ids::Revision,
-    time::{Span, Time},
-};
+use iosdb_core::{Caller, Revision, Span, Time};
 use prost::Message;
 use std::{cell::RefCell, future::poll_fn, rc::Rc, task::Poll};
 

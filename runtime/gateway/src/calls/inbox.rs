@@ -3,8 +3,8 @@
 use crate::ids::RequestId;
 use bytes::Bytes;
 use iosdb_core::{
+    Revision,
     client::Outcome,
-    ids::Revision,
     message::{ClientResponse, Refusal},
 };
 use std::{

@@ -12,11 +12,11 @@
 mod call;
 mod inbox;
 mod requests;
-mod shared;
+mod state;
 
 pub(crate) use call::Call;
 pub(crate) use inbox::CallEvent;
-pub(crate) use shared::CallOutput;
+pub(crate) use state::CallOutput;
 
 use crate::{
     error::{self, Error},
@@ -27,13 +27,10 @@ use crate::{
 };
 use inbox::{Completion, Inbox};
 use iosdb_core::{
-    caller::Caller,
-    ids::ConnectionId,
-    interface::Input,
+    Caller, ConnectionId, Input, Span, Time,
     message::{ClientResponse, RequestKey},
-    time::{Span, Time},
 };
-use shared::{LEADER_CHECK_INTERVAL, Owner, Shared};
+use state::{LEADER_CHECK_INTERVAL, Owner, Shared};
 use std::{
     cell::{Cell, RefCell},
     collections::{BTreeMap, VecDeque},

@@ -3,7 +3,7 @@
 use super::{
     call::Call,
     inbox::Completion,
-    shared::{CallOutput, LEADER_CHECK_INTERVAL, Owner, Shared},
+    state::{CallOutput, LEADER_CHECK_INTERVAL, Owner, Shared},
 };
 use crate::{
     error::{self, Error},
@@ -13,10 +13,9 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
+    Revision, Span, Time,
     client::{Ask, Outcome},
-    ids::Revision,
     message::{Body, ClientRequest, ClientResponse, ReadMode},
-    time::{Span, Time},
 };
 use iosdb_store::{Transaction, encode_list};
 use std::{future::poll_fn, pin::pin, task::Poll};

@@ -27,7 +27,7 @@ use h2::{
     server::{self, Handshake},
 };
 use http::Response;
-use iosdb_core::time::{Span, Time};
+use iosdb_core::{Span, Time};
 use std::{
     collections::BTreeMap,
     pin::Pin,

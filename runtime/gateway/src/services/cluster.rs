@@ -11,11 +11,8 @@ use crate::{
     status::{MemberStatus, member_id},
 };
 use iosdb_core::{
-    configuration::Change,
-    ids::{NodeId, NodeSet},
-    membership::{Addresses, Disk, Edit, EditError, Progress, Roster},
+    Addresses, Change, Disk, Edit, EditError, NodeId, NodeSet, Progress, Roster, Span, Time,
     message::{Admin, ClientRequest, ClientResponse, Refusal, check_address, is_wildcard},
-    time::{Span, Time},
 };
 
 /// How long a change may take. `etcdctl` waits for 5 s, and is to get the reason of a refusal.

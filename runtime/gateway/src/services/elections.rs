@@ -9,10 +9,7 @@ use crate::{
         ResignRequest, ResignResponse,
     },
 };
-use iosdb_core::{
-    client::Ask,
-    ids::{LeaseId, Revision},
-};
+use iosdb_core::{LeaseId, Revision, client::Ask};
 use iosdb_store::{
     Operation, Transaction,
     recipes::{Contender, Fence, Observer},

@@ -7,7 +7,7 @@ use crate::{
     calls::{Call, CallEvent},
     error::{self, Error},
 };
-use iosdb_core::time::Span;
+use iosdb_core::Span;
 use prost::Message;
 use std::collections::BTreeMap;
 

@@ -14,10 +14,7 @@ use crate::{
     },
 };
 use bytes::Bytes;
-use iosdb_core::{
-    client::Ask,
-    ids::{LeaseId, Revision},
-};
+use iosdb_core::{LeaseId, Revision, client::Ask};
 use iosdb_store::{Attach, Operation, Put};
 
 /// `etcdctl endpoint health` reads this key, whether it exists or not.

@@ -10,7 +10,7 @@ use crate::{
         LeaseTimeToLiveResponse,
     },
 };
-use iosdb_core::{client::Ask, ids::LeaseId, message::ReadMode, time::Span};
+use iosdb_core::{LeaseId, Span, client::Ask, message::ReadMode};
 use iosdb_store::{List, Operation, encode_list};
 
 /// The longest time to live that etcd grants, in seconds. Ios shortens it to a hundred years.

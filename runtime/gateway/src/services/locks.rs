@@ -7,11 +7,7 @@ use crate::{
     messages::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse},
 };
 use bytes::Bytes;
-use iosdb_core::{
-    client::Ask,
-    ids::{LeaseId, Revision},
-    time::Span,
-};
+use iosdb_core::{LeaseId, Revision, Span, client::Ask};
 use iosdb_store::{
     Operation,
     recipes::{Contender, ContenderState, Fence},

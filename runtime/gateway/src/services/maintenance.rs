@@ -13,11 +13,10 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
+    Index, NodeId, Revision, Span,
     client::Ask,
-    ids::{Index, NodeId, Revision},
     journal::SnapshotSeal,
     message::{Admin, ClientRequest, ClientResponse, DurableSnapshot, ReadMode, Refusal},
-    time::Span,
 };
 use iosdb_store::{
     Keys, Operation, Range,

@@ -19,7 +19,7 @@ use crate::{
     },
 };
 use bytes::Bytes;
-use iosdb_core::{client::Ask, ids::Revision, message::ReadMode};
+use iosdb_core::{Revision, client::Ask, message::ReadMode};
 use iosdb_store::{By, Codec as _, Found, Operation, Order, Part, Range};
 
 /// How a range is read.

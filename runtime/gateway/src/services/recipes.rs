@@ -8,10 +8,9 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
+    Revision, Span,
     client::{Ask, OperationId, WatchId},
-    ids::Revision,
     message::Refusal,
-    time::Span,
 };
 use iosdb_store::recipes::{Recipe, RecipeInput, RecipeOutput};
 

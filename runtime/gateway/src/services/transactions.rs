@@ -15,10 +15,7 @@ use crate::{
     },
 };
 use bytes::Bytes;
-use iosdb_core::{
-    client::Ask,
-    ids::{LeaseId, Revision},
-};
+use iosdb_core::{LeaseId, Revision, client::Ask};
 use iosdb_store as store;
 use iosdb_store::{Codec as _, Keys, List, OPERATIONS_MAX, Operation, Range, Relation, Target};
 use std::collections::BTreeSet;

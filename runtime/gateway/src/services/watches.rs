@@ -23,10 +23,9 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
+    Revision, Span, Time,
     client::Ask,
-    ids::Revision,
     message::{ReadMode, Refusal},
-    time::{Span, Time},
 };
 use iosdb_store::{Event, Keys, List, Watch};
 use prost::Message;

@@ -11,12 +11,9 @@ mod session;
 use crate::ids::RequestId;
 use bytes::Bytes;
 use iosdb_core::{
-    caller::Caller,
+    Caller, ConnectionId, Input, Time,
     client::{Ask, ClientInput, OperationId, Outcome, WhyNotDone},
-    ids::ConnectionId,
-    interface::Input,
     message::{ClientRequest, ClientResponse},
-    time::Time,
 };
 use session::{Outbox, Session};
 
@@ -126,9 +123,8 @@ impl Sessions {
 mod tests {
     use super::*;
     use iosdb_core::{
-        ids::Revision,
+        Revision, Span,
         message::{Body, ReadMode},
-        time::Span,
     };
 
     fn read(is_urgent: bool) -> StoreRequest {

@@ -7,11 +7,9 @@
 
 use crate::ids::RequestId;
 use iosdb_core::{
+    ClusterId, ConnectionId, Input, NodeId, Time,
     client::{Client, ClientInput, ClientNote, ClientOptions, ClientOutput, EndpointId, Outcome},
-    ids::{ClusterId, ConnectionId, NodeId},
-    interface::Input,
     message::{Body, ClientRequest, ClientResponse, ClusterFacts},
-    time::Time,
 };
 use std::collections::{BTreeMap, VecDeque};
 

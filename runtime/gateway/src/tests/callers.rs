@@ -4,7 +4,7 @@ use super::{CONNECTION, World, bytes};
 use crate::messages::etcdserverpb::{
     MemberListRequest, PutRequest, RangeRequest, WatchCreateRequest, WatchRequest, watch_request::RequestUnion,
 };
-use iosdb_core::{caller::Caller, client::Ask, ids::ConnectionId, message::Body, time::Span};
+use iosdb_core::{Caller, ConnectionId, Span, client::Ask, message::Body};
 use iosdb_store::{Operation, encode_list};
 use prost::Message;
 

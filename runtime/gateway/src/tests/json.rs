@@ -2,8 +2,7 @@
 
 use super::World;
 use crate::Code;
-use iosdb_core::ids::ConnectionId;
-use iosdb_core::time::Span;
+use iosdb_core::{ConnectionId, Span};
 use serde_json::{Value, json};
 
 const CONNECTION: ConnectionId = ConnectionId(9);

@@ -16,7 +16,7 @@ use crate::{
         watch_request::RequestUnion,
     },
 };
-use iosdb_core::time::Span;
+use iosdb_core::Span;
 
 const PODS: (&str, &str) = ("/registry/pods/", "/registry/pods0");
 

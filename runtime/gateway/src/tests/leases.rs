@@ -9,7 +9,7 @@ use crate::{
         PutRequest, PutResponse, RangeRequest,
     },
 };
-use iosdb_core::time::Span;
+use iosdb_core::Span;
 
 fn grant(world: &mut World, ttl: i64, id: i64) -> Result<LeaseGrantResponse, super::CodeAndText> {
     world.call("/etcdserverpb.Lease/LeaseGrant", &LeaseGrantRequest { ttl, id })

@@ -9,7 +9,7 @@ use crate::{
         watch_request::RequestUnion,
     },
 };
-use iosdb_core::{ids::ConnectionId, service::Access};
+use iosdb_core::{ConnectionId, service::Access};
 use iosdb_store::{Operation, encode_list};
 
 const MIB: usize = 1 << 20;

@@ -12,7 +12,7 @@ use crate::{
         v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse},
     },
 };
-use iosdb_core::{service::Access, time::Span};
+use iosdb_core::{Span, service::Access};
 use iosdb_store::{Operation, encode_list};
 use std::collections::BTreeSet;
 

@@ -9,10 +9,7 @@ use crate::{
     },
 };
 use iosdb_core::{
-    configuration::{Change, ConfigurationDraft},
-    ids::{DiskNonce, Epoch, Index, NodeId},
-    membership::{Addresses, Disk, Roster},
-    message::InForce,
+    Addresses, Change, ConfigurationDraft, Disk, DiskNonce, Epoch, Index, NodeId, Roster, message::InForce,
 };
 
 /// Three members, of which the last has no `etcd` address, and the learner n3.

@@ -21,13 +21,10 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    ids::{ClusterId, ConnectionId, Incarnation, Index, NodeId, SessionId, View},
-    interface::Input,
+    ClusterId, ConnectionId, Incarnation, Index, Input, NodeId, Roster, SessionId, Span, Time, View,
     journal::SnapshotSeal,
-    membership::Roster,
     message::{Admin, Body, ClientRequest, ClientResponse, DurableSnapshot, ReadMode, Refusal, Role, Status},
     service::{Access, Applied, EventCursor, Service},
-    time::{Span, Time},
 };
 use iosdb_store::{Limits as StoreLimits, Store};
 use prost::Message;

@@ -10,11 +10,7 @@ use crate::{
     },
     services::health::{HealthCheckRequest, HealthCheckResponse, HealthListResponse},
 };
-use iosdb_core::{
-    ids::{ConnectionId, Revision},
-    message::Role,
-    time::Span,
-};
+use iosdb_core::{ConnectionId, Revision, Span, message::Role};
 use iosdb_store::files::backup::Head;
 use prost::Message;
 use sha2::{Digest, Sha256};

@@ -13,8 +13,8 @@ use crate::{
     sessions::DIRECT,
 };
 use iosdb_core::{
+    Span,
     message::{ClientResponse, Refusal, RequestKey},
-    time::Span,
 };
 
 fn open(world: &mut World) -> TestCall {

@@ -12,7 +12,7 @@ use crate::{
     clock::{Clock, unix_ns},
     log_limiter::LogLimiter,
 };
-use iosdb_core::time::Time;
+use iosdb_core::Time;
 use rustls::{
     ServerConfig, ServerConnection,
     client::verify_server_name,

@@ -2,7 +2,7 @@
 
 use super::{reload::Reloader, *};
 use crate::{Listener, Pipe};
-use iosdb_core::{time::Time, wire::Encoded};
+use iosdb_core::{Time, wire::Encoded};
 use mio::{Events, Poll, Token};
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, date_time_ymd,

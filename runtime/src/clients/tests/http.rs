@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::{VERSION, notes::NoteLog};
-use iosdb_core::{interface::Note, message::ReadMode};
+use iosdb_core::{Note, message::ReadMode};
 
 /// Few enough for the open files that a process may have.
 const CONNECTIONS: usize = 96;

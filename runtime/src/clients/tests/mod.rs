@@ -8,10 +8,8 @@ use super::*;
 use crate::seam::{Diagnostics, MemberStatus};
 use bytes::Bytes;
 use iosdb_core::{
-    histogram::Latencies,
-    ids::{ClusterId, Incarnation, Index, NodeId, Revision, View},
+    ClusterId, Incarnation, Index, Latencies, NodeId, Revision, Span, View,
     message::{Body, ClientRequest, Filled, Host, Report, Role, Status, Storage},
-    time::Span,
     wire::{FrameReader, Framed, SmallPayloads},
 };
 use iosdb_gateway::{Limits, Version};

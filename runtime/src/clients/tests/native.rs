@@ -2,7 +2,7 @@
 
 use super::*;
 use iosdb_core::{
-    ids::{Sequence, SessionId},
+    Sequence, SessionId,
     message::{Admin, PeerMessage, ReadMode, Refusal, RequestKey},
     wire::checksum,
 };
@@ -73,7 +73,7 @@ fn a_client_that_does_not_read_gets_backpressure_and_is_then_closed() {
         read += socket.read(&mut buffer).unwrap_or(0);
         side.inputs.len() == 2
     });
-    let caller = iosdb_core::caller::Caller::at(socket.local_addr().unwrap());
+    let caller = iosdb_core::Caller::at(socket.local_addr().unwrap());
     let hello = Input::Client { connection, request: ClientRequest { caller, ..ClientRequest::new(2, Body::Hello) } };
     assert_eq!(side.inputs, [flow(connection, true), hello]);
     side.inputs.clear();

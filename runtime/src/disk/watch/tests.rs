@@ -3,7 +3,7 @@
 use super::*;
 use crate::disk::{Files, Persistence};
 use bytes::Bytes;
-use iosdb_core::interface::{DiskAction, DiskResult};
+use iosdb_core::{DiskAction, DiskResult};
 
 const FIRST: FileId = FileId::Segment(1);
 const SECOND: FileId = FileId::Segment(2);

@@ -6,11 +6,8 @@ use super::peers::{Peers, UNIDENTIFIED_MAX};
 use crate::source::Source;
 use bytes::Bytes;
 use iosdb_core::{
-    ids::{DiskNonce, Incarnation, NodeId, NodeSet, View},
-    interface::Input,
+    DiskNonce, Incarnation, Input, NodeId, NodeSet, Options, Span, Time, View,
     message::{Body, ClientRequest, Hello, PeerMessage},
-    options::Options,
-    time::{Span, Time},
     wire::{Encoder, Framed, Piece},
 };
 use iosdb_net::{Listener, PipeError, ReadBuffer};

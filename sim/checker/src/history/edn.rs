@@ -4,7 +4,7 @@
 //! The input is untrusted: the parser never panics, and its nesting depth is limited. It never allocates by a length
 //! given in the text, because EDN has no such lengths.
 
-use super::text::BadHistory;
+use super::text::HistoryError;
 
 /// Maximum nesting depth.
 const DEPTH_MAX: usize = 64;
@@ -77,14 +77,14 @@ impl<'a> Reader<'a> {
     }
 
     /// The next form; `None` at the end of the text.
-    pub fn read(&mut self) -> Result<Option<Edn>, BadHistory> {
+    pub fn read(&mut self) -> Result<Option<Edn>, HistoryError> {
         self.skip(0)?;
         if self.rest.is_empty() { Ok(None) } else { self.form(0).map(Some) }
     }
 
     /// Enters a vector or list if one begins here, so that its forms can be read one by one. Returns the closing
     /// bracket.
-    pub fn enter(&mut self) -> Result<Option<char>, BadHistory> {
+    pub fn enter(&mut self) -> Result<Option<char>, HistoryError> {
         self.skip(0)?;
         Ok(match self.rest.as_bytes().first() {
             Some(b'[') => {
@@ -100,7 +100,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Leaves the entered vector or list if it ends here.
-    pub fn leave(&mut self, close: char) -> Result<bool, BadHistory> {
+    pub fn leave(&mut self, close: char) -> Result<bool, HistoryError> {
         self.skip(0)?;
         let ends = self.rest.starts_with(close);
         if ends {
@@ -111,8 +111,8 @@ impl<'a> Reader<'a> {
         Ok(ends)
     }
 
-    fn bad(&self, why: String) -> BadHistory {
-        BadHistory { line: self.line, why }
+    fn bad(&self, why: String) -> HistoryError {
+        HistoryError { line: self.line, why }
     }
 
     /// Advances by this many bytes, which must end at a character boundary.
@@ -124,7 +124,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Skips whitespace, commas, comments and discarded forms.
-    fn skip(&mut self, depth: usize) -> Result<(), BadHistory> {
+    fn skip(&mut self, depth: usize) -> Result<(), HistoryError> {
         loop {
             let blank = |c: char| c.is_whitespace() || c == ',' || c == '\u{feff}';
             let blanks = self.rest.len() - self.rest.trim_start_matches(blank).len();
@@ -145,7 +145,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn form(&mut self, depth: usize) -> Result<Edn, BadHistory> {
+    fn form(&mut self, depth: usize) -> Result<Edn, HistoryError> {
         if depth > DEPTH_MAX {
             return Err(self.bad(format!("forms are nested deeper than {DEPTH_MAX}")));
         }
@@ -179,7 +179,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn items(&mut self, close: char, depth: usize) -> Result<Vec<Edn>, BadHistory> {
+    fn items(&mut self, close: char, depth: usize) -> Result<Vec<Edn>, HistoryError> {
         self.advance(1);
         let mut items = Vec::new();
         while !self.leave_at(close, depth)? {
@@ -188,26 +188,26 @@ impl<'a> Reader<'a> {
         Ok(items)
     }
 
-    fn leave_at(&mut self, close: char, depth: usize) -> Result<bool, BadHistory> {
+    fn leave_at(&mut self, close: char, depth: usize) -> Result<bool, HistoryError> {
         self.skip(depth)?;
         self.leave(close)
     }
 
-    fn map(&mut self, depth: usize) -> Result<Edn, BadHistory> {
+    fn map(&mut self, depth: usize) -> Result<Edn, HistoryError> {
         let line = self.line;
         let mut items = self.items('}', depth)?.into_iter();
         let mut pairs = Vec::new();
         while let Some(key) = items.next() {
             let Some(value) = items.next() else {
                 let why = format!("the map has the key {} without a value", key.content());
-                return Err(BadHistory { line, why });
+                return Err(HistoryError { line, why });
             };
             pairs.push((key, value));
         }
         Ok(Edn::Map(pairs))
     }
 
-    fn string(&mut self) -> Result<Edn, BadHistory> {
+    fn string(&mut self) -> Result<Edn, HistoryError> {
         let begin = self.line;
         let mut text = String::new();
         let mut chars = self.rest.char_indices().skip(1);
@@ -227,7 +227,7 @@ impl<'a> Reader<'a> {
                 c => text.push(c),
             }
         }
-        Err(BadHistory { line: begin, why: "a string begins here and does not end".into() })
+        Err(HistoryError { line: begin, why: "a string begins here and does not end".into() })
     }
 
     /// Reads up to the end of a word.
@@ -258,7 +258,7 @@ impl<'a> Reader<'a> {
 mod tests {
     use super::*;
 
-    fn read(text: &str) -> Result<Vec<String>, BadHistory> {
+    fn read(text: &str) -> Result<Vec<String>, HistoryError> {
         let mut reader = Reader::new(text, 1);
         let mut forms = Vec::new();
         while let Some(form) = reader.read()? {

@@ -15,7 +15,7 @@
 use super::{
     Answer, Data, History, Outcome, Verb,
     edn::{Edn, Reader},
-    text::BadHistory,
+    text::HistoryError,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -91,8 +91,8 @@ impl Format {
 }
 
 /// Parses a history in any of the formats. Format and model are detected unless given.
-pub fn read(text: &str, format: Option<Format>, model: Option<Model>) -> Result<(History, Model), BadHistory> {
-    let unlike = || BadHistory {
+pub fn read(text: &str, format: Option<Format>, model: Option<Model>) -> Result<(History, Model), HistoryError> {
+    let unlike = || HistoryError {
         line: 1,
         why: "expected lines of JSON, EDN maps, or lines of a log with `jepsen.util -`, found none of these".into(),
     };
@@ -107,16 +107,16 @@ pub fn read(text: &str, format: Option<Format>, model: Option<Model>) -> Result<
         Format::Jepsen => jepsen(text, &mut builder)?,
     }
     if builder.history.operations().is_empty() {
-        return Err(BadHistory { line: 1, why: "expected operations, found none".into() });
+        return Err(HistoryError { line: 1, why: "expected operations, found none".into() });
     }
     Ok(builder.finish(model))
 }
 
-fn jepsen(text: &str, builder: &mut Builder) -> Result<(), BadHistory> {
+fn jepsen(text: &str, builder: &mut Builder) -> Result<(), HistoryError> {
     builder.is_log = true;
     for (line, number) in text.lines().zip(1..) {
         let Some((_, event)) = line.split_once(LOG_MARK) else { continue };
-        let bad = |why: &str| BadHistory { line: number, why: why.into() };
+        let bad = |why: &str| HistoryError { line: number, why: why.into() };
         let mut reader = Reader::new(event, number);
         let mut field = |what: &str| reader.read()?.ok_or_else(|| bad(&format!("expected {what}, found the end")));
         let process = field("a process")?;
@@ -137,7 +137,7 @@ fn jepsen(text: &str, builder: &mut Builder) -> Result<(), BadHistory> {
     Ok(())
 }
 
-fn edn(text: &str, builder: &mut Builder) -> Result<(), BadHistory> {
+fn edn(text: &str, builder: &mut Builder) -> Result<(), HistoryError> {
     let mut reader = Reader::new(text, 1);
     let mut inside = None;
     loop {
@@ -158,7 +158,7 @@ fn edn(text: &str, builder: &mut Builder) -> Result<(), BadHistory> {
         let line = reader.line();
         let field = |name: &str| {
             let why = || format!("expected a map with :process, :type and :f, found {:.60}", form.content());
-            form.get(name).ok_or_else(|| BadHistory { line, why: why() })
+            form.get(name).ok_or_else(|| HistoryError { line, why: why() })
         };
         let (process, kind, function) = (field("process")?, field("type")?, field("f")?);
         let value = form.get("value").unwrap_or(&Edn::Nil);
@@ -179,22 +179,22 @@ struct Event<'a> {
 }
 
 impl Event<'_> {
-    fn bad(&self, why: String) -> BadHistory {
-        BadHistory { line: self.line, why }
+    fn bad(&self, why: String) -> HistoryError {
+        HistoryError { line: self.line, why }
     }
 
     fn key(&self) -> Data {
         self.key.map_or(Data::default(), data)
     }
 
-    fn pair(&self) -> Result<(&Edn, &Edn), BadHistory> {
+    fn pair(&self) -> Result<(&Edn, &Edn), HistoryError> {
         match self.value.items() {
             Some([expected, value]) => Ok((expected, value)),
             _ => Err(self.bad(format!("expected two values such as [1 2], found {:.60}", self.value.content()))),
         }
     }
 
-    fn micro_operations(&self) -> Result<Vec<(&str, Data, &Edn)>, BadHistory> {
+    fn micro_operations(&self) -> Result<Vec<(&str, Data, &Edn)>, HistoryError> {
         let bad =
             || self.bad(format!("expected reads and writes such as [[:r :x nil]], found {:.60}", self.value.content()));
         let items = self.value.items().filter(|items| (1..=VERBS_MAX).contains(&items.len())).ok_or_else(bad)?;
@@ -206,7 +206,7 @@ impl Event<'_> {
     }
 
     /// The requested operation.
-    fn request(&self, function: &str) -> Result<Vec<Verb>, BadHistory> {
+    fn request(&self, function: &str) -> Result<Vec<Verb>, HistoryError> {
         let key = self.key();
         Ok(vec![match function {
             "read" | "get" => Verb::Get { key },
@@ -226,7 +226,7 @@ impl Event<'_> {
         }])
     }
 
-    fn transaction(&self) -> Result<Vec<Verb>, BadHistory> {
+    fn transaction(&self) -> Result<Vec<Verb>, HistoryError> {
         let verb = |(name, key, value): (&str, Data, &Edn)| match name {
             "r" | "read" => Ok(Verb::Get { key }),
             "w" | "write" => Ok(Verb::Put { key, value: data(value) }),
@@ -236,7 +236,7 @@ impl Event<'_> {
     }
 
     /// The answer of a completed operation.
-    fn answers(&self, function: &str, request: &[Verb]) -> Result<Vec<Answer>, BadHistory> {
+    fn answers(&self, function: &str, request: &[Verb]) -> Result<Vec<Answer>, HistoryError> {
         let value = |value: &Edn| match some(value) {
             Some(value) => Answer::Value { value, marks: None },
             None => Answer::Missing,
@@ -290,7 +290,7 @@ struct Builder {
 }
 
 impl Builder {
-    fn event(&mut self, event: &Event<'_>) -> Result<(), BadHistory> {
+    fn event(&mut self, event: &Event<'_>) -> Result<(), HistoryError> {
         let Edn::Keyword(function) = event.function else {
             return Err(event.bad(format!("expected a keyword such as :read, found {:.60}", event.function.content())));
         };

@@ -18,7 +18,7 @@ pub mod store;
 mod text;
 
 pub use left_out::LeftOut;
-pub use text::BadHistory;
+pub use text::HistoryError;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

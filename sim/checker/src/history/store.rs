@@ -7,9 +7,11 @@
 
 use super::{Answer, Marks, Outcome, Verb};
 use bytes::Bytes;
-use iosdb_core::{backup::DISTANCE, ids::Revision};
+use iosdb_core::{Revision, backup::DISTANCE};
 use iosdb_store as store;
-use iosdb_store::{BadReply, BadRequest, Codec, Found, Keys, Operation, Part, Range, Reply, Transaction, check};
+use iosdb_store::{
+    BadRequest, Codec, DecodeReplyError, Found, Keys, Operation, Part, Range, Reply, Transaction, check,
+};
 
 /// Encodes a request. The store refuses one that writes a key twice, so no history may contain it.
 pub fn encode_request(verbs: &[Verb]) -> Result<Bytes, BadRequest> {
@@ -48,14 +50,14 @@ pub fn changes(revision: Revision) -> u64 {
 }
 
 /// The outcome of an operation that is done: the reply to this request, at this revision.
-pub fn done(request: &[Verb], revision: Revision, reply: &[u8]) -> Result<Outcome, BadReply> {
+pub fn done(request: &[Verb], revision: Revision, reply: &[u8]) -> Result<Outcome, DecodeReplyError> {
     let revision = changes(revision);
     let answers = match Reply::decode(reply)? {
         Reply::Outcomes(outcomes) if outcomes.len() == request.len() => {
             let answers = request.iter().zip(&outcomes).map(|(verb, outcome)| answer(verb, revision, outcome));
-            answers.collect::<Option<_>>().ok_or(BadReply)?
+            answers.collect::<Option<_>>().ok_or(DecodeReplyError)?
         }
-        Reply::Outcomes(_) => return Err(BadReply),
+        Reply::Outcomes(_) => return Err(DecodeReplyError),
         Reply::Refused(problem) => vec![Answer::Error(problem.to_string())],
         // Its answers are lost, and nothing else of it can be checked.
         Reply::Brief(_) => return Ok(Outcome::Unknown),

@@ -76,30 +76,30 @@ impl fmt::Display for History {
 
 /// The reason why a text is not a valid history.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct BadHistory {
+pub struct HistoryError {
     /// The line number, from 1.
     pub line: usize,
     pub why: String,
 }
 
-impl fmt::Display for BadHistory {
+impl fmt::Display for HistoryError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "line {}: {}", self.line, self.why)
     }
 }
 
-impl std::error::Error for BadHistory {}
+impl std::error::Error for HistoryError {}
 
 impl std::str::FromStr for History {
-    type Err = BadHistory;
+    type Err = HistoryError;
 
     /// Parses the text format and skips empty lines. Ids may be any numbers, but each may begin only once and end at
     /// most once.
-    fn from_str(text: &str) -> Result<History, BadHistory> {
+    fn from_str(text: &str) -> Result<History, HistoryError> {
         let mut history = History::new();
         let mut ids = std::collections::BTreeMap::new();
         for (number, line) in (1..).zip(text.lines()).filter(|(_, line)| !line.trim().is_empty()) {
-            let bad = |why: String| BadHistory { line: number, why };
+            let bad = |why: String| HistoryError { line: number, why };
             let line: Line = serde_json::from_str(line).map_err(|error| bad(error.to_string()))?;
             let (id, time, outcome) = match line {
                 Line::Initial { .. } if history.events > 0 => {

@@ -450,9 +450,8 @@ fn large_histories_take_one_walk() {
 fn the_model_and_the_real_store_answer_alike() {
     use crate::history::store::{done, encode_request};
     use iosdb_core::{
-        ids::Index,
+        Index, Time,
         service::{Applied, Service},
-        time::Time,
     };
     use iosdb_store as store;
     let mut draw = Draw::new(5);

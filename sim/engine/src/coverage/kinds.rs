@@ -5,10 +5,8 @@
 
 use iosdb_checker::history::{Answer, Verb};
 use iosdb_core::{
-    interface::{Fault, Ignored, Learned, StepDown},
+    Delegate, Fault, Ignored, Learned, Participant, QuorumSpec, Seal, StepDown, Thrifty,
     message::{Admin, Body, ClientResponse, ForwardOutcome, LinkRefusal, PeerMessage, ReadMode, Refusal},
-    options::{Delegate, Participant, Seal, Thrifty},
-    quorum::QuorumSpec,
 };
 
 /// An enum whose variants a campaign counts.

@@ -16,12 +16,7 @@ use crate::{
     },
 };
 use iosdb_checker::history::Outcome as Answer;
-use iosdb_core::{
-    ids::{NodeId, OpId, View},
-    interface::Note,
-    journal::Fact,
-    time::{Span as Length, Time},
-};
+use iosdb_core::{NodeId, Note, OpId, Span as Length, Time, View, journal::Fact};
 use std::collections::BTreeMap;
 
 /// Maximum number of characters in a text. Longer ones are truncated with a note.

@@ -1,11 +1,7 @@
 //! Labels for the trace events of members and clients in a diagram: a short name, an importance, a sentence.
 
 use crate::scenario::MessageKind;
-use iosdb_core::{
-    client::ClientNote,
-    ids::{Index, View},
-    interface::Note,
-};
+use iosdb_core::{Index, Note, View, client::ClientNote};
 
 /// A labelled event without its lane and time.
 pub struct Label {

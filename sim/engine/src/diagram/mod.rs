@@ -24,7 +24,7 @@ use crate::{
     world::World,
 };
 use build::Builder;
-use iosdb_core::time::Time;
+use iosdb_core::Time;
 use model::Diagram;
 
 /// The default for the maximum number of messages, moments, disk operations and client operations on a page. It

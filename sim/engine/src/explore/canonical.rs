@@ -12,7 +12,7 @@
 //! compares what follows ([`super::search::Search::check`]).
 
 use super::known::FETCHES_MAX;
-use iosdb_core::time::{Span, Time};
+use iosdb_core::{Span, Time};
 
 /// Fields that do not decide what a node does, with the reason.
 pub const DROPPED: &[(&str, &str)] = &[

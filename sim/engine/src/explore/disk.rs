@@ -3,10 +3,8 @@
 //! A disk is copied with every step and read only after a crash, so it keeps the operations and not the files.
 
 use iosdb_core::{
-    ids::{Digest, Index, View},
-    interface::DiskAction,
+    Digest, DiskAction, Index, RamDisk, View,
     journal::{Fact, Witness},
-    ram_disk::RamDisk,
 };
 use std::{collections::BTreeMap, sync::Arc};
 

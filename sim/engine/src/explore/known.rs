@@ -12,10 +12,7 @@ use crate::{
     choice::mix,
     scenario::{MessageKind, event::Subject},
 };
-use iosdb_core::{
-    ids::{Epoch, Incarnation, Index, NodeId, View},
-    message::PeerMessage,
-};
+use iosdb_core::{Epoch, Incarnation, Index, NodeId, View, message::PeerMessage};
 use std::{
     collections::{BTreeMap, BTreeSet},
     hash::{BuildHasherDefault, Hasher},

@@ -15,14 +15,10 @@ use crate::{
     },
 };
 use iosdb_core::{
-    Node, NodeConfig,
-    configuration::Change,
-    ids::{ConnectionId, Digest, Incarnation, Index, NodeId, OpId, View},
-    interface::{DiskAction, DiskResult, FileId, Input, Note, Output},
+    Change, ConnectionId, Digest, DiskAction, DiskResult, FileId, Incarnation, Index, Input, Node, NodeConfig, NodeId,
+    Note, OpId, Output, QuorumSystem, Span, Time, View,
     journal::{Fact, facts},
     message::{Admin, ClientRequest, Hello, PeerMessage, Standing},
-    quorum::QuorumSystem,
-    time::{Span, Time},
 };
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},

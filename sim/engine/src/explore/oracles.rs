@@ -2,10 +2,7 @@
 
 use super::member::{ExploredMember, Finding};
 use crate::oracle::Oracle;
-use iosdb_core::{
-    ids::{Digest, Index, NodeId, NodeSet, View},
-    quorum::QuorumSystem,
-};
+use iosdb_core::{Digest, Index, NodeId, NodeSet, QuorumSystem, View};
 use std::collections::BTreeMap;
 
 /// The first property that is broken. `quorums` are those of each epoch.

@@ -3,9 +3,8 @@
 use crate::subject::AnyService;
 use bytes::Bytes;
 use iosdb_core::{
-    ids::{Index, Sequence, SessionId},
+    Index, Sequence, SessionId, Span,
     message::{Body, ClientRequest},
-    time::Span,
 };
 
 /// What explored members run.

@@ -14,7 +14,7 @@ use crate::{
     scenario::{End, Expect, Scenario, event::Subject},
     world::trace_event::{Loss, MessageId, TraceEvent},
 };
-use iosdb_core::{ids::NodeId, time::Time};
+use iosdb_core::{NodeId, Time};
 
 /// The time between two steps in a trace.
 const STEP: u64 = 1_000_000;

@@ -7,14 +7,9 @@ use super::{
 };
 use crate::scenario::{Cluster, fields::Record as _};
 use iosdb_core::{
-    NodeConfig,
-    configuration::{Change, Configuration},
-    ids::{DiskNonce, Epoch, Index, NodeId, View},
-    interface::{DiskAction, Input},
+    Addresses, Change, Configuration, DiskAction, DiskNonce, Epoch, Index, Input, NodeConfig, NodeId, Options, View,
     journal,
-    membership::Addresses,
     message::{Bootstrapped as Bootstrapping, Hello, PeerMessage, Standing},
-    options::Options,
 };
 use std::fmt;
 

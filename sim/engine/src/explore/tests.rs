@@ -10,7 +10,7 @@ use super::{
     setup::Bootstrapped,
 };
 use crate::{oracle::Oracle, scenario::Cluster};
-use iosdb_core::ids::{Digest, Index, NodeId, View};
+use iosdb_core::{Digest, Index, NodeId, View};
 
 fn setup(views: u64, crashes: u8) -> Setup {
     let views = (1..=views).map(|round| View { round, node: NodeId(0) }).collect();

@@ -15,7 +15,7 @@
 //! `deliver` names a message like a scenario's `set drop` does; with `late`, the receiver's process was paused before.
 
 use crate::scenario::{Delivery, End, Override, Scenario, event::Subject, parse};
-use iosdb_core::ids::{Index, NodeId, View};
+use iosdb_core::{Index, NodeId, View};
 use std::{fmt, str::FromStr};
 
 const HEAD: &str = "ios-exploration 1";

@@ -11,13 +11,7 @@ use crate::{
     world::fault_budget::spares_somebody,
 };
 use iosdb_core::{
-    configuration::{Configuration, ConfigurationDraft},
-    ids::{Epoch, NodeId, NodeSet, View},
-    level,
-    membership::Setting,
-    options::Participant,
-    quorum::QuorumSpec,
-    time::{Span, Time},
+    Configuration, ConfigurationDraft, Epoch, NodeId, NodeSet, Participant, QuorumSpec, Setting, Span, Time, View,
 };
 
 pub(super) fn changes(draw: &mut Draw, scenario: &mut Scenario, calm: bool) {
@@ -211,7 +205,7 @@ fn settings(draw: &mut Draw, scenario: &Scenario) -> Settings {
     let window = draw.coin().then(|| if draw.one_in(4) { 1 } else { draw.log(1, widest) });
     let lease = cluster.lease.filter(|_| draw.coin()).map(|lease| draw.coin().then_some(lease));
     let quorum = draw.coin().then(|| quorum(draw, cluster.nodes)).filter(|quorum| suits(scenario, quorum));
-    let level = draw.one_in(4).then_some(level::NEWEST_LEVEL);
+    let level = draw.one_in(4).then_some(iosdb_core::NEWEST_LEVEL);
     let other = draw.one_in(3).then(|| other_setting(draw, scenario)).flatten();
     let values = [quorum.map(Setting::Quorum), window.map(Setting::Window), lease.map(Setting::Lease), other];
     Settings { values: values.into_iter().flatten().collect(), level }

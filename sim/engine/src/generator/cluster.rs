@@ -2,13 +2,7 @@
 
 use super::draw::{Draw, two_digits};
 use crate::scenario::{Cluster, Disk, Links, NODES_MAX, Percent, Workload};
-use iosdb_core::{
-    ids::{NodeId, NodeSet},
-    journal::segment_bytes_min,
-    options::{Delegate, Participant, Seal, Thrifty},
-    quorum::QuorumSpec,
-    time::Span,
-};
+use iosdb_core::{Delegate, NodeId, NodeSet, Participant, QuorumSpec, Seal, Span, Thrifty, journal::segment_bytes_min};
 
 pub(super) fn cluster(draw: &mut Draw, aside: &mut Draw) -> Cluster {
     let mut cluster = Cluster { nodes: *draw.pick(&[1, 2, 3, 3, 3, 3, 4, 4, 5, 5, 5, 6, 7]), ..Cluster::default() };

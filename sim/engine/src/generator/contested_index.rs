@@ -14,7 +14,7 @@ use crate::{
     },
     world::{Moment, World},
 };
-use iosdb_core::{ids::View, time::Span};
+use iosdb_core::{Span, View};
 
 /// Number of leaders that are interrupted at the index.
 const LEADERS: u64 = 3;

@@ -1,7 +1,7 @@
 //! The random draws from which a scenario is generated.
 
 use crate::scenario::Target;
-use iosdb_core::ids::NodeId;
+use iosdb_core::NodeId;
 use rand_chacha::{
     ChaCha8Rng,
     rand_core::{RngCore, SeedableRng},

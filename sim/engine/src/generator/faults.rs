@@ -18,12 +18,7 @@ use crate::{
     },
     world::fault_budget::spares_somebody,
 };
-use iosdb_core::{
-    configuration::Lease,
-    ids::{Index, NodeId, NodeSet},
-    options::Options,
-    time::{Span, Time},
-};
+use iosdb_core::{Index, Lease, NodeId, NodeSet, Options, Span, Time};
 
 /// A lease, with clocks that are as wrong as it permits, which is often far worse than real hardware.
 pub(super) fn lease(draw: &mut Draw, scenario: &mut Scenario) {

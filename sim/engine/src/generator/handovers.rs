@@ -6,10 +6,7 @@ use crate::scenario::{
     Action, Condition, Delivery, End, EventKind, Line, MessageKind, Override, Percent, Scenario, Target, Trigger, Who,
     faults::{Blocked, Crash, Damage, FillDisk, Partition, Pause, Power, Rot, RotPart, Sides, Transfer},
 };
-use iosdb_core::{
-    ids::NodeId,
-    time::{Span, Time},
-};
+use iosdb_core::{NodeId, Span, Time};
 
 /// Adds transfers in one of these circumstances. The last one is most dangerous with leases, so clusters with leases
 /// get it most often.

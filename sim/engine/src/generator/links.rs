@@ -5,10 +5,7 @@ use crate::scenario::{
     Action, Cluster, End, Flap, Lasting, Order, RankedBy, Scenario,
     faults::{Clog, Cut, Isolate, Partition, Rerank, Sides},
 };
-use iosdb_core::{
-    ids::NodeId,
-    time::{Span, Time},
-};
+use iosdb_core::{NodeId, Span, Time};
 
 /// One time in eight the partition lasts until the liveness phase, and for ever around members outside the core. One
 /// time in four it recurs.

@@ -32,7 +32,7 @@ pub(crate) use draw::Draw;
 use faults::{beyond, late_answers, lease, liveness, lying_disk, old_copy, plan, rotten_segment, wiped_outsider};
 use guided::guided;
 use handovers::handovers;
-use iosdb_core::time::Span;
+use iosdb_core::Span;
 use links::queue;
 use overload::{overloaded, squeezed};
 use points::few_points;

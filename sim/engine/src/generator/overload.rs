@@ -14,12 +14,7 @@ use crate::scenario::{
     Workload,
     faults::{Crash, CrashAll, Disconnect, Load, Members, Narrow, Power, Rate, Slow, Writes},
 };
-use iosdb_core::{
-    ids::NodeId,
-    options::{Options, Participant},
-    quorum::QuorumSpec,
-    time::{Span, Time},
-};
+use iosdb_core::{NodeId, Options, Participant, QuorumSpec, Span, Time};
 
 /// The proportions of one seed.
 #[derive(Clone, Copy)]

@@ -13,7 +13,7 @@ use crate::{
     },
     world::{Moment, World},
 };
-use iosdb_core::time::Span;
+use iosdb_core::Span;
 
 /// Maximum number of points in a plan.
 const POINTS_MAX: u64 = 4;

@@ -11,11 +11,7 @@ use crate::scenario::{
     Scenario, Target, Trigger, Who,
     faults::{self, Crash, Damage, Power, Rot, RotPart, Sides},
 };
-use iosdb_core::{
-    ids::{Index, NodeId},
-    options::Participant,
-    time::{Span, Time},
-};
+use iosdb_core::{Index, NodeId, Participant, Span, Time};
 
 /// A timeout of clients. It is longer than any run.
 const LONG_TIMEOUT: Span = Span::secs(60);

@@ -9,11 +9,7 @@ use crate::scenario::{
     Action, Condition, EventKind, Line, Scenario, Target, Trigger, Who,
     faults::{Crash, Damage, Isolate, Power, Rot, RotPart},
 };
-use iosdb_core::{
-    ids::{Index, NodeId},
-    options::Seal,
-    time::{Span, Time},
-};
+use iosdb_core::{Index, NodeId, Seal, Span, Time};
 
 /// Adds one of these faults, if it makes sense in this cluster.
 pub(super) fn repairs(draw: &mut Draw, scenario: &mut Scenario) {

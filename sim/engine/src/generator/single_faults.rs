@@ -12,10 +12,7 @@ use crate::scenario::{
         PauseClient, Power, Ppm, Round, Shift, Skew, Slow, SlowDown, Stop, Transfer,
     },
 };
-use iosdb_core::{
-    ids::NodeId,
-    time::{Span, Time},
-};
+use iosdb_core::{NodeId, Span, Time};
 
 /// Adds random faults of every kind. A new kind at the end leaves the other faults of a seed as they are.
 pub(super) fn single_faults(random: &mut Random<'_>) {

@@ -9,10 +9,7 @@ use crate::scenario::{
     Action, Condition, Line, Links, Order, Scenario, Target,
     faults::{Crash, Heal, Isolate, Pause, Power, Restart, Resume},
 };
-use iosdb_core::{
-    ids::{NodeId, NodeSet},
-    time::{Span, Time},
-};
+use iosdb_core::{NodeId, NodeSet, Span, Time};
 
 /// The least length of the run in election timeouts.
 const RUN: u64 = 32;

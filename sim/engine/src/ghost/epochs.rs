@@ -4,11 +4,7 @@
 
 use super::{Finding, quorum::Quorums};
 use crate::oracle::Oracle;
-use iosdb_core::{
-    batch::Batch,
-    configuration::{Change, Configuration, ConfigurationDraft, Lease},
-    ids::{Digest, DiskNonce, Epoch, Index},
-};
+use iosdb_core::{Batch, Change, Configuration, ConfigurationDraft, Digest, DiskNonce, Epoch, Index, Lease};
 use std::collections::BTreeMap;
 
 /// Every epoch that has begun, or is certain to begin.

@@ -7,11 +7,7 @@
 
 use super::{Finding, epochs::Epochs};
 use crate::oracle::Oracle;
-use iosdb_core::{
-    configuration::{Configuration, WINDOW_MAX},
-    ids::{Digest, Index, NodeId, NodeSet, View},
-    time::Time,
-};
+use iosdb_core::{Configuration, Digest, Index, NodeId, NodeSet, Time, View, WINDOW_MAX};
 
 #[derive(Clone, Debug)]
 pub struct Log {

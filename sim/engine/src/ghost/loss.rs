@@ -7,7 +7,7 @@
 
 use super::{Finding, Ghost, messages::EVERY_VIEW};
 use crate::oracle::Oracle;
-use iosdb_core::ids::{Index, NodeId};
+use iosdb_core::{Index, NodeId};
 use std::collections::BTreeMap;
 
 /// The members that have lost data.

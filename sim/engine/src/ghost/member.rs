@@ -3,7 +3,7 @@
 use super::Finding;
 use crate::oracle::Oracle;
 use iosdb_core::{
-    ids::{ConnectionId, Digest, DiskNonce, Epoch, Incarnation, Index, NodeId, View},
+    ConnectionId, Digest, DiskNonce, Epoch, Incarnation, Index, NodeId, View,
     message::{ReadMode, Unknown},
 };
 use std::collections::BTreeMap;

@@ -6,8 +6,7 @@ use super::{
 };
 use crate::oracle::Oracle;
 use iosdb_core::{
-    batch::{Batch, REQUEST_OVERHEAD},
-    ids::{ConnectionId, Epoch, Incarnation, Index, NodeId, NodeSet, View},
+    Batch, ConnectionId, Epoch, Incarnation, Index, NodeId, NodeSet, REQUEST_OVERHEAD, View,
     journal::SnapshotSeal,
     message::{ClientResponse, Hello, PeerMessage, Promise, ReadMode, RequestKey},
 };

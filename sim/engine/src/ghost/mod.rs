@@ -32,14 +32,10 @@ use time::Stamps;
 
 use crate::oracle::{Checks, Oracle, Violation};
 use iosdb_core::{
-    batch::Batch,
-    configuration::Configuration,
-    ids::{ConnectionId, Digest, Epoch, Incarnation, Index, NodeId, NodeSet, Revision, Sequence, SessionId, View},
-    interface::Note,
+    Batch, Configuration, ConnectionId, Digest, Epoch, Incarnation, Index, NodeId, NodeSet, Note, Options, Revision,
+    Sequence, SessionId, Span, Time, View,
     journal::{Fact, Recovered, SnapshotSeal},
     message::{Admin, Body, ClientRequest, ClientResponse, PeerMessage},
-    options::Options,
-    time::{Span, Time},
 };
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -2,11 +2,7 @@
 
 use super::{Effect, Finding, Ghost, Outcome, Taken};
 use crate::oracle::Oracle;
-use iosdb_core::{
-    ids::{Incarnation, Index, NodeId, NodeSet, Sequence, SessionId, View},
-    interface::Note,
-    time::Time,
-};
+use iosdb_core::{Incarnation, Index, NodeId, NodeSet, Note, Sequence, SessionId, Time, View};
 
 impl Ghost {
     pub(super) fn check_note(&mut self, now: Time, node: NodeId, note: &Note) -> Result<(), Finding> {

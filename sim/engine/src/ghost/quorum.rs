@@ -1,11 +1,7 @@
 //! An independent implementation of the quorum systems, derived from their definitions. If the oracle used the core's
 //! code, it would share its mistakes.
 
-use iosdb_core::{
-    configuration::Configuration,
-    ids::{NodeId, NodeSet},
-    quorum::QuorumSpec,
-};
+use iosdb_core::{Configuration, NodeId, NodeSet, QuorumSpec};
 
 /// The phase 1 and phase 2 quorums of a cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -91,7 +87,7 @@ impl Rule {
 mod tests {
     use super::*;
     use crate::generator::{Profile, generate};
-    use iosdb_core::configuration::ConfigurationDraft;
+    use iosdb_core::ConfigurationDraft;
 
     fn check(configuration: &Configuration) {
         let (ours, theirs) = (Quorums::new(configuration), configuration.quorums());

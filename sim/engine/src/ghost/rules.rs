@@ -3,10 +3,8 @@
 use super::{Finding, Ghost, epochs::Stretch};
 use crate::oracle::Oracle;
 use iosdb_core::{
-    configuration::Lease,
-    ids::{Digest, Epoch, Incarnation, Index, NodeId, NodeSet, View},
+    Digest, Epoch, Incarnation, Index, Lease, NodeId, NodeSet, Span, View,
     journal::{Entered, Identity, SnapshotSeal},
-    time::Span,
 };
 
 impl Ghost {

@@ -5,12 +5,7 @@
 
 use super::{Finding, Ghost, log::Outcome};
 use crate::oracle::Oracle;
-use iosdb_core::{
-    batch::Batch,
-    ids::{Index, NodeId, SessionId, View},
-    replica::leader::STAMP_STEP_MAX,
-    time::{Span, Time},
-};
+use iosdb_core::{Batch, Index, NodeId, STAMP_STEP_MAX, SessionId, Span, Time, View};
 use std::collections::BTreeMap;
 
 /// Slack for log time: a clock that never repeats a reading gains one nanosecond for each extra reading.

@@ -6,10 +6,7 @@ use super::{
     parse::{Words, node, span, unknown},
     plan::End,
 };
-use iosdb_core::{
-    ids::{Index, NodeId},
-    time::Span,
-};
+use iosdb_core::{Index, NodeId, Span};
 use std::fmt;
 
 /// An argument of a fault. Arguments follow the fault's name in the order of its fields.

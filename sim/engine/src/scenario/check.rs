@@ -4,12 +4,7 @@ use super::{
     CLIENTS_MAX, Cluster, Condition, End, EventKind, Line, Links, Liveness, MessageKind, NODES_MAX, Operation,
     Override, QUEUE_MAX, Scenario, Trigger, Who,
 };
-use iosdb_core::{
-    configuration::{Configuration, ConfigurationDraft},
-    ids::{NodeId, NodeSet},
-    message::ReadMode,
-    time::{Span, Time},
-};
+use iosdb_core::{Configuration, ConfigurationDraft, NodeId, NodeSet, Span, Time, message::ReadMode};
 
 /// The location of a problem.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

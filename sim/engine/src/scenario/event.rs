@@ -1,8 +1,7 @@
 //! Protocol events that a plan can wait for, and the subject of a message: its kind, view and index.
 
 use iosdb_core::{
-    ids::{Index, View},
-    interface::Note,
+    Index, Note, View,
     message::{ForwardOutcome, PeerMessage},
 };
 

@@ -2,12 +2,7 @@
 
 use super::{ClaimKind, Cluster, Disk, Links, Processor, Workload};
 use crate::scenario::faults::Writes;
-use iosdb_core::{
-    configuration::Lease,
-    options::{Delegate, Participant, Seal, Thrifty},
-    quorum::QuorumSpec,
-    time::Span,
-};
+use iosdb_core::{Delegate, Lease, Participant, QuorumSpec, Seal, Span, Thrifty};
 
 /// The value of a `key=value` pair.
 pub trait Value: PartialEq + Sized {

@@ -47,13 +47,7 @@ pub use parse::ParseError;
 pub use plan::{Condition, Delivery, End, Line, Override, SyncEffect, Trigger, Who};
 
 use crate::oracle::Oracle;
-use iosdb_core::{
-    configuration::{HISTORY_BYTES, Lease},
-    ids::NodeId,
-    options::{JournalOptions, Options, Seal, Thrifty},
-    quorum::{MEMBERS_MAX, QuorumSpec},
-    time::Span,
-};
+use iosdb_core::{HISTORY_BYTES, JournalOptions, Lease, MEMBERS_MAX, NodeId, Options, QuorumSpec, Seal, Span, Thrifty};
 
 /// The version of the text format, stated in its first line.
 pub const FORMAT: u32 = 1;

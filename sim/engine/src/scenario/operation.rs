@@ -8,7 +8,7 @@ use super::{
 use crate::choice::{Chooser, Stream};
 use bytes::Bytes;
 use iosdb_checker::history;
-use iosdb_core::{message::ReadMode, time::Span};
+use iosdb_core::{Span, message::ReadMode};
 use iosdb_store::{Keys, Watch};
 use std::fmt;
 

@@ -8,7 +8,7 @@ use super::{
     parse::{Words, node, span, unknown},
     plan::End,
 };
-use iosdb_core::{ids::NodeId, time::Span};
+use iosdb_core::{NodeId, Span};
 use std::fmt;
 
 /// The number of priorities. A message of the lowest one is delayed by `RANKS - 1` steps.

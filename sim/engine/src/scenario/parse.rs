@@ -10,11 +10,7 @@ use super::{
     words::{Word, split},
 };
 use crate::{oracle::Oracle, scenario::Action};
-use iosdb_core::{
-    ids::{Epoch, NodeId, View},
-    spelling::nearest,
-    time::{Span, Time},
-};
+use iosdb_core::{Epoch, NodeId, Span, Time, View, nearest};
 use std::{fmt, str::FromStr};
 
 /// The reason why a text is not a valid scenario.

@@ -2,10 +2,7 @@
 
 use super::{ClientId, EventKind, MessageKind, parse::node};
 use crate::scenario::Action;
-use iosdb_core::{
-    ids::{NodeId, View},
-    time::{Span, Time},
-};
+use iosdb_core::{NodeId, Span, Time, View};
 
 /// One line of the plan.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -6,7 +6,7 @@ use super::{
     event::{EventKind, MessageKind},
     fields::Record,
 };
-use iosdb_core::{ids::NodeId, message::ReadMode, time::Span};
+use iosdb_core::{NodeId, Span, message::ReadMode};
 use std::fmt;
 
 /// The maximum line length of a story, in bytes.

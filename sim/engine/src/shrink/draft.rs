@@ -4,7 +4,7 @@
 //! and the measure is exactly the text that people will read. A draft need not be a valid scenario; parsing it decides.
 
 use crate::scenario::Scenario;
-use iosdb_core::time::Span;
+use iosdb_core::Span;
 use std::ops::Range;
 
 /// The number of lines at the start of every scenario that are never removed.

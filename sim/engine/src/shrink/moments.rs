@@ -4,7 +4,7 @@ use crate::{
     scenario::{Action, Condition, EventKind, Line, Scenario, Target, Trigger, Who},
     world::Moment,
 };
-use iosdb_core::time::Span;
+use iosdb_core::Span;
 
 /// The number of events before the time that are considered.
 const LAST: usize = 6;

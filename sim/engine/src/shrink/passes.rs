@@ -13,7 +13,7 @@ use crate::{
     oracle::Oracle,
     scenario::{Action, Cluster, Condition, Expect, Liveness, Scenario, check::problem},
 };
-use iosdb_core::{quorum::QuorumSpec, time::Span};
+use iosdb_core::{QuorumSpec, Span};
 
 /// Maximum number of new tiny runs.
 const TINY_RUNS: u64 = 200;

@@ -5,10 +5,7 @@ use crate::{
     generator::{Profile, generate},
     scenario::{Action, End, Line, Liveness},
 };
-use iosdb_core::{
-    ids::NodeId,
-    time::{Span, Time},
-};
+use iosdb_core::{NodeId, Span, Time};
 
 /// A world in which a property fails as the function says.
 struct Pretend(fn(&Scenario) -> Option<Violation>);

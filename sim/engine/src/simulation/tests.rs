@@ -3,7 +3,7 @@
 use super::*;
 use crate::{oracle::Oracle, subject::Call};
 use iosdb_core::{
-    ids::Revision,
+    Revision,
     service::{Access, Applied, Captured, RequestError},
 };
 

@@ -83,7 +83,7 @@ fn verdict(outcome: &Outcome) -> String {
 }
 
 /// A time in a fixed-width column.
-fn moment(time: iosdb_core::time::Time) -> String {
+fn moment(time: iosdb_core::Time) -> String {
     format!("{:>9}.{:03} ms ", time.0 / 1_000_000, time.0 / 1000 % 1000)
 }
 

@@ -9,12 +9,7 @@ use crate::{
     },
 };
 use iosdb_checker::history::Outcome;
-use iosdb_core::{
-    client::ClientNote,
-    ids::{Index, NodeId, View},
-    interface::{Note, StepDown},
-    time::{Span, Time},
-};
+use iosdb_core::{Index, NodeId, Note, Span, StepDown, Time, View, client::ClientNote};
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     fmt::Write,

@@ -88,8 +88,7 @@ fn what_mattered_comes_first_and_the_last_steps_last() {
 fn without_a_fault_that_matters_the_story_says_so() {
     // The scenario has no line that could be removed.
     let scenario: Scenario = "ios-scenario 1\nrun 300ms\n".parse().unwrap();
-    let violation =
-        crate::oracle::Violation { oracle: Oracle::Health, time: iosdb_core::time::Time(5), text: "no".into() };
+    let violation = crate::oracle::Violation { oracle: Oracle::Health, time: iosdb_core::Time(5), text: "no".into() };
     let outcome = Outcome { violation: Some(violation), ..Outcome::default() };
     says(
         &Story { text: mattered(&mut World::default(), &scenario, &outcome), outcome },

@@ -1,12 +1,9 @@
 //! Any replicated service as one type, so that the simulator needs no type parameter.
 
 use iosdb_core::{
+    CallerRef, Configuration, Revision, Time,
     backup::RestoredLeases,
-    caller::CallerRef,
-    configuration::Configuration,
-    ids::Revision,
     service::{Access, Applied, Captured, EventCursor, KeyRange, RequestError, Service},
-    time::Time,
 };
 use iosdb_store::Store;
 use std::fmt::Debug;

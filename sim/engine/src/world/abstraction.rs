@@ -10,7 +10,7 @@
 
 use super::{World, plan::ProtocolEvent, process::Process};
 use crate::{choice::mix, ghost::Ghost};
-use iosdb_core::ids::View;
+use iosdb_core::View;
 
 /// Lower ranks than this are not distinguished.
 const LAST_RANK: u64 = 2;

@@ -23,13 +23,8 @@
 use super::{Phase, World, client_driver::OPERATOR, coverage::has_lost_state, network::Arrivals, process::Impairment};
 use crate::{coverage::sometimes, oracle::Oracle, outcome::Counter, scenario::Scenario, subject::AnyService};
 use iosdb_core::{
-    Node,
-    batch::Batch,
-    configuration::Configuration,
-    ids::{ConnectionId, Digest, Epoch, NodeId, NodeSet, View},
+    Batch, Configuration, ConnectionId, Delegate, Digest, Epoch, Node, NodeId, NodeSet, Options, Span, Time, View,
     message::{Body, ClientRequest, ClientResponse, PeerMessage, ReadMode, Refusal, RequestKey, Role, Status},
-    options::{Delegate, Options},
-    time::{Span, Time},
 };
 use std::collections::BTreeSet;
 

@@ -4,10 +4,9 @@
 use super::{World, event_queue::Class, scheduled::Scheduled};
 use crate::{coverage::Mark, oracle::Oracle};
 use iosdb_core::{
-    ids::NodeId,
+    NodeId, Span,
     message::{Admin, ClientRequest, ClientResponse, DurableSnapshot, Refusal, RequestKey},
-    service::snapshot::Restorer,
-    time::Span,
+    service::Restorer,
 };
 
 /// The tags of requests for backups begin here.

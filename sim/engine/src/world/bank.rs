@@ -10,11 +10,10 @@
 use super::{Phase, World, event_queue::Class, scheduled::Scheduled};
 use crate::{choice::Stream, oracle::Oracle, outcome::Counter};
 use iosdb_core::{
+    LeaseId, NodeId, Revision, Span, Time,
     client::{Ask, ClientInput, ClientOutput, OperationId, Outcome},
-    ids::{LeaseId, NodeId, Revision},
     message::ReadMode,
     service::Service,
-    time::{Span, Time},
 };
 use iosdb_store as store;
 use iosdb_store::{Event, Keys, List, Operation, Range, Reply, Store, encode, encode_list};
@@ -246,7 +245,7 @@ impl World {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use iosdb_core::{ids::Index, service::Applied};
+    use iosdb_core::{Index, service::Applied};
 
     #[test]
     fn a_transfer_in_part_and_half_a_pair_are_found() {

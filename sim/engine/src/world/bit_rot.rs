@@ -15,11 +15,7 @@ use crate::{
         faults::{Damage, RotPart},
     },
 };
-use iosdb_core::{
-    ids::NodeId,
-    interface::{DiskAction, FileId, Timer},
-    journal::Fact,
-};
+use iosdb_core::{DiskAction, FileId, NodeId, Timer, journal::Fact};
 
 impl World {
     /// Damages durable bytes of a node's disk, as far as the rules allow. Returns whether anything was damaged.

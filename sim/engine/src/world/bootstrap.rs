@@ -3,10 +3,8 @@
 use super::World;
 use crate::{choice::Stream, outcome::Counter, subject::AnyService};
 use iosdb_core::{
+    Configuration, DiskAction, DiskNonce, Input, NodeId, Revision,
     backup::{DISTANCE, Origin, Restoration, RestoredLeases},
-    configuration::Configuration,
-    ids::{DiskNonce, NodeId, Revision},
-    interface::{DiskAction, Input},
     journal,
     service::{Machine, Service},
 };

@@ -6,11 +6,8 @@
 
 use super::{World, event_queue::Class, network::MessageKey, resources::message_bytes, scheduled::Scheduled};
 use iosdb_core::{
-    ids::NodeId,
-    interface::Input,
+    Input, NodeId, Options, Time,
     message::PeerMessage,
-    options::Options,
-    time::Time,
     wire::{ECHO, Outbox},
 };
 use std::rc::Rc;

@@ -7,10 +7,7 @@
 use super::World;
 use crate::oracle::Oracle;
 use iosdb_core::{
-    batch::{Batch, Command},
-    caller::Caller,
-    ids::{NodeId, Sequence, SessionId},
-    interface::Input,
+    Batch, Caller, Command, Input, NodeId, Sequence, SessionId,
     message::{Body, ClientRequest, PeerMessage},
 };
 use std::sync::LazyLock;
@@ -66,11 +63,7 @@ impl World {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use iosdb_core::{
-        batch::{BatchBuilder, Stamp},
-        ids::Index,
-        time::Time,
-    };
+    use iosdb_core::{BatchBuilder, Index, Stamp, Time};
 
     #[test]
     fn a_lost_caller_is_found() {

@@ -14,9 +14,8 @@ use iosdb_checker::history::{
     store::{self, encode_request},
 };
 use iosdb_core::{
+    ConnectionId, NodeId, Sequence, SessionId, Time,
     client::{Ask, Client, ClientInput, EndpointId, Outcome, WatchId},
-    ids::{ConnectionId, NodeId, Sequence, SessionId},
-    time::Time,
 };
 use std::collections::BTreeMap;
 

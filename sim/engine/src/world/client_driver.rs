@@ -28,13 +28,11 @@ use crate::{
 use bytes::Bytes;
 use iosdb_checker::history;
 use iosdb_core::{
+    ConnectionId, Input, NodeId, NodeSet, Span,
     client::{
         Ask, Client, ClientInput, ClientNote, ClientOptions, ClientOutput, EndpointId, OperationId, Outcome, WhyNotDone,
     },
-    ids::{ConnectionId, NodeId, NodeSet},
-    interface::Input,
     message::{Body, ClientRequest, ReadMode, Refusal},
-    time::Span,
 };
 use std::{collections::BTreeMap, fmt, mem};
 

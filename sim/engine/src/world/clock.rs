@@ -1,6 +1,6 @@
 //! A simulated monotonic clock: it starts at any value, runs at its own rate, and never returns the same time twice.
 
-use iosdb_core::time::{Span, Time};
+use iosdb_core::{Span, Time};
 
 /// Rates are in parts per million.
 const MILLION: u64 = 1_000_000;

@@ -3,10 +3,7 @@
 use super::{World, driver::OPENING, process::Process};
 use crate::coverage::{Mark, sometimes};
 use iosdb_core::{
-    batch::Batch,
-    configuration::Lease,
-    ids::{Index, NodeId, NodeSet, View},
-    interface::{DiskAction, FileId, Note},
+    Batch, DiskAction, FileId, Index, Lease, NodeId, NodeSet, Note, View,
     journal::Fact,
     message::{ClientResponse, PeerMessage, Refusal, Role, Status},
 };

@@ -28,11 +28,7 @@ mod file;
 use super::extents::Extents;
 use bytes::Bytes;
 use file::{Entry, File, Unsynced};
-use iosdb_core::{
-    ids::OpId,
-    interface::{DiskAction, DiskError, FileId, ReadDisk},
-    time::Span,
-};
+use iosdb_core::{DiskAction, DiskError, FileId, OpId, ReadDisk, Span};
 
 /// A disk writes whole sectors, so writes tear at sector boundaries.
 pub const SECTOR: u64 = 512;

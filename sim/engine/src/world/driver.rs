@@ -23,12 +23,10 @@ use crate::{
     scenario::{EventKind, MessageKind, Override, SyncEffect, event::Subject},
 };
 use iosdb_core::{
-    batch::LARGE,
-    ids::{ConnectionId, NodeId, OpId},
-    interface::{CloseReason, DiskAction, DiskError, DiskResult, Fault, Input, Note, Output, ReadDisk, Timer},
+    CloseReason, ConnectionId, DiskAction, DiskError, DiskResult, Fault, Input, LARGE, NodeId, Note, OpId, Output,
+    ReadDisk, Span, Time, Timer,
     journal::ROOM_PAUSE,
     message::{ClientRequest, ClientResponse, LinkRefusal, PeerMessage, RequestKey},
-    time::{Span, Time},
 };
 use std::mem;
 
@@ -643,9 +641,9 @@ impl World {
     /// The key under which the outcome of an interrupted write is drawn.
     pub(super) fn unsynced_words(id: NodeId, unsynced: UnsyncedWrite) -> [u64; 4] {
         let file = match unsynced.file {
-            iosdb_core::interface::FileId::Identity => 0,
-            iosdb_core::interface::FileId::Segment(number) => number + 1,
-            iosdb_core::interface::FileId::Snapshot(index) => index | 1 << 63,
+            iosdb_core::FileId::Identity => 0,
+            iosdb_core::FileId::Segment(number) => number + 1,
+            iosdb_core::FileId::Snapshot(index) => index | 1 << 63,
         };
         [u64::from(id.0), u64::from(unsynced.incarnation), file, unsynced.offset]
     }

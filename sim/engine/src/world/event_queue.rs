@@ -4,7 +4,7 @@
 //! in the heap and is skipped when it surfaces. Items due at the same instant come out in the order of their [`Class`],
 //! then in the order of insertion, so a run depends only on what was inserted and when.
 
-use iosdb_core::time::Time;
+use iosdb_core::Time;
 use std::{cmp::Reverse, collections::BinaryHeap};
 
 /// The order of items that are due at the same instant.

@@ -65,11 +65,8 @@ use crate::{
     },
 };
 use iosdb_core::{
-    configuration::Configuration,
-    ids::{Digest, Index, NodeId, NodeSet, View},
-    interface::{DiskAction, FileId},
+    Configuration, Digest, DiskAction, FileId, Index, NodeId, NodeSet, Seal, View,
     journal::{Fact, Recovered, Witness},
-    options::Seal,
 };
 
 /// Size of an identity slot in bytes.

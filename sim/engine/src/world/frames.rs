@@ -7,8 +7,7 @@
 use super::{World, event_queue::Class, scheduled::Scheduled};
 use crate::{oracle::Oracle, outcome::Counter};
 use iosdb_core::{
-    ids::NodeId,
-    time::{Span, Time},
+    NodeId, Span, Time,
     wire::{self, Framed},
 };
 use std::fmt::Debug;

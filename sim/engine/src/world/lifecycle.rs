@@ -15,13 +15,7 @@ use crate::{
     scenario::{End, SyncEffect, Target},
     subject::AnyService,
 };
-use iosdb_core::{
-    Node, NodeConfig, OpenError,
-    ids::{Incarnation, NodeId},
-    journal::Recovered,
-    level,
-    time::{Span, Time},
-};
+use iosdb_core::{Incarnation, Node, NodeConfig, NodeId, OpenError, Span, Time, journal::Recovered};
 use std::mem;
 
 impl World {
@@ -223,9 +217,10 @@ impl World {
         let process = &mut self.processes[usize::from(id.0)];
         let words = [u64::from(id.0), u64::from(process.incarnation)];
         let is_older = is_older && self.choose.chance(500_000, Stream::Program, &words);
-        let older =
-            || self.choose.between(1, u64::from(level::NEWEST_LEVEL) - 1, Stream::Program, &[words[0], words[1], 1]);
-        process.level = if is_older { older() as u32 } else { level::NEWEST_LEVEL };
+        let older = || {
+            self.choose.between(1, u64::from(iosdb_core::NEWEST_LEVEL) - 1, Stream::Program, &[words[0], words[1], 1])
+        };
+        process.level = if is_older { older() as u32 } else { iosdb_core::NEWEST_LEVEL };
         let mut recovered = None;
         loop {
             let mut config = NodeConfig { node: id, ..self.config.clone().expect("set before any node starts") };

@@ -28,12 +28,7 @@ use crate::{
     scenario::{Liveness, Operation, Target, Verb},
     subject::AnyService,
 };
-use iosdb_core::{
-    Node,
-    ids::{Index, NodeId, NodeSet, View},
-    level,
-    time::{Span, Time},
-};
+use iosdb_core::{Index, Node, NodeId, NodeSet, Span, Time, View};
 
 /// Operations that each client must complete after the core has healed: a write and a read.
 const FRESH: u8 = 2;
@@ -123,7 +118,7 @@ impl World {
             self.block_disk(id, false);
             let process = &mut self.processes[usize::from(id.0)];
             process.impairment = Impairment::default();
-            if process.runs() && process.level < level::NEWEST_LEVEL {
+            if process.runs() && process.level < iosdb_core::NEWEST_LEVEL {
                 // The upgrade ends. Others may have raised the level already.
                 self.stop(id, false, None);
             }

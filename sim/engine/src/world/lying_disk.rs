@@ -13,11 +13,7 @@
 
 use super::{World, event_queue::Class, process::Process, scheduled::Scheduled, trace_event::FaultText};
 use crate::{oracle::Oracle, outcome::Counter};
-use iosdb_core::{
-    ids::{Incarnation, NodeId},
-    journal::Recovered,
-    time::Span,
-};
+use iosdb_core::{Incarnation, NodeId, Span, journal::Recovered};
 
 /// The delay after which a supervisor restarts a member.
 const AT_ONCE: Span = Span::millis(10);

@@ -9,7 +9,7 @@
 
 use super::World;
 use crate::{oracle::Oracle, outcome::Counter};
-use iosdb_core::{ids::Index, time::Time};
+use iosdb_core::{Index, Time};
 
 /// Messages allowed for each reason and member.
 const MESSAGES_PER_REASON: u64 = 4;

@@ -95,14 +95,7 @@ use event_queue::{Class, EventQueue};
 use fault_budget::FaultBudget;
 use iosdb_checker::history::History;
 use iosdb_core::{
-    NodeConfig,
-    client::ClientOutput,
-    ids::{Index, NodeId, NodeSet},
-    interface::Output,
-    membership::Addresses,
-    recover::Recovery,
-    time::Time,
-    wire::Encoder,
+    Addresses, Index, NodeConfig, NodeId, NodeSet, Output, Time, client::ClientOutput, recover::Recovery, wire::Encoder,
 };
 use message_budget::Progress;
 use meter::Meter;

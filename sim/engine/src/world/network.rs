@@ -20,10 +20,7 @@ use crate::{
         Delivery, End, Links, MessageKind, Order, Override, QUEUE_MAX, RankedBy, Scenario, event::Subject, order::RANKS,
     },
 };
-use iosdb_core::{
-    ids::{Index, NodeId, NodeSet, View},
-    time::{Span, Time},
-};
+use iosdb_core::{Index, NodeId, NodeSet, Span, Time, View};
 
 /// Number of counters that distinguish otherwise equal messages. A collision only correlates two decisions.
 const ATTEMPTS: usize = 1 << 12;

@@ -2,11 +2,7 @@
 
 use super::World;
 use crate::{oracle::Oracle, outcome::Counter};
-use iosdb_core::{
-    batch::Batch,
-    ids::{Index, NodeId},
-    interface::{Ignored, Learned, Note, StepDown},
-};
+use iosdb_core::{Batch, Ignored, Index, Learned, NodeId, Note, StepDown};
 
 impl World {
     /// A leader proposes a recovered entry again. That index was in the window of an earlier leader, so the ghost's

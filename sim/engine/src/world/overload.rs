@@ -24,11 +24,8 @@ use crate::{
     scenario::{Action, Links, Operation, Order, Scenario, Target, Verb, faults::Writes},
 };
 use iosdb_core::{
-    batch::{Batch, Command},
-    ids::{Digest, NodeId, NodeSet, Sequence, SessionId, View},
-    interface::{Note, StepDown},
+    Batch, Command, Digest, NodeId, NodeSet, Note, Sequence, SessionId, Span, StepDown, Time, View,
     message::PeerMessage,
-    time::{Span, Time},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,7 +43,7 @@ const QUEUED: u64 = 8;
 /// While a learner catches up, writes get one part in this many of the bottleneck: `Pace` of the core.
 const SHARE_BESIDE_LEARNER: u64 = 3;
 /// Smaller frames and requests are repeated freely, and are not counted.
-const LARGE: u64 = iosdb_core::batch::LARGE as u64;
+const LARGE: u64 = iosdb_core::LARGE as u64;
 /// A link may carry each request this many times: in a proposal, in a fetch, and in a snapshot.
 const COPIES: u64 = 3;
 

@@ -5,7 +5,7 @@
 //! so the first check is a single bit test.
 
 use crate::scenario::{Condition, EventKind, Line, Trigger, Who};
-use iosdb_core::ids::{Index, NodeId, View};
+use iosdb_core::{Index, NodeId, View};
 
 /// A protocol event, reduced to the fields that triggers can match.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -152,7 +152,7 @@ fn bit(event: EventKind) -> u128 {
 mod tests {
     use super::*;
     use crate::scenario::{MessageKind, faults::Heal};
-    use iosdb_core::time::Span;
+    use iosdb_core::Span;
 
     fn trigger(who: Who, event: EventKind, nth: u32, before: bool) -> Line {
         let trigger = Trigger { who, event, index: None, view: None, peer: None, nth, before, delay: Span::ZERO };

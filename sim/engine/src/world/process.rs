@@ -8,13 +8,7 @@ use super::{
     scheduled::{IncarnationNumber, Scheduled},
 };
 use crate::subject::AnyService;
-use iosdb_core::{
-    Node,
-    ids::{Incarnation, NodeId, View},
-    interface::Timer,
-    level,
-    time::{Span, Time},
-};
+use iosdb_core::{Incarnation, Node, NodeId, Span, Time, Timer, View};
 
 /// Maximum number of items that wait for a paused node: the capacity of its peers' and clients' buffers. Further items
 /// are lost.
@@ -94,7 +88,7 @@ impl Process {
     pub fn new(id: NodeId, peers: usize) -> Self {
         Self {
             id,
-            level: level::NEWEST_LEVEL,
+            level: iosdb_core::NEWEST_LEVEL,
             node: None,
             disk: SimDisk::default(),
             clock: Clock::new(Time::ZERO, Time::ZERO, 0),

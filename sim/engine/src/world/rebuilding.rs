@@ -10,7 +10,7 @@
 use super::{World, disk::Persistence};
 use crate::{choice::Stream, coverage::Mark, ghost::Outcome, oracle::Oracle, scenario::Action, subject::AnyService};
 use iosdb_core::{
-    ids::{NodeId, NodeSet},
+    NodeId, NodeSet,
     journal::seal,
     recover::{Recovery, Remains},
 };

@@ -9,10 +9,8 @@
 use super::{World, bulk_lane::Lane, event_queue::Class, scheduled::Scheduled};
 use crate::scenario::{Action, Scenario};
 use iosdb_core::{
-    ids::{NodeId, OpId},
-    interface::{DiskAction, FileId},
+    DiskAction, FileId, NodeId, OpId, Span, Time,
     message::{Body, ClientRequest, ClientResponse, PeerMessage},
-    time::{Span, Time},
 };
 use std::collections::BTreeMap;
 

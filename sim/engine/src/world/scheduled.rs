@@ -2,11 +2,9 @@
 //! restarted.
 
 use super::{bulk_lane::Signal, claims::ClaimStep, faults::Occurrence, trace_event::MessageId, watches::WatchStep};
-use crate::choice::mix;
-use crate::scenario::event::Subject;
+use crate::{choice::mix, scenario::event::Subject};
 use iosdb_core::{
-    ids::{ConnectionId, NodeId, OpId},
-    interface::{DiskResult, Input},
+    ConnectionId, DiskResult, Input, NodeId, OpId,
     message::{ClientRequest, ClientResponse, PeerMessage},
 };
 

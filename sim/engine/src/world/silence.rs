@@ -20,10 +20,9 @@ use crate::{
     scenario::{Liveness, Target},
 };
 use iosdb_core::{
-    ids::Index,
+    Index, Span,
     message::{Role, Status},
     service::Service,
-    time::Span,
 };
 
 /// Sessions and leases must expire if their time to live is at most this part of the phase.

@@ -8,12 +8,9 @@ use crate::{
 };
 use iosdb_checker::history::{Answer, Data, Marks, Outcome as ChangeLog, Verb};
 use iosdb_core::{
-    ids::{ClusterId, ConnectionId, DiskNonce, Incarnation, Index, Revision},
-    interface::{DiskError, Fault, FileId},
+    ClusterId, ConnectionId, DiskError, DiskNonce, Fault, FileId, Incarnation, Index, QuorumSpec, Revision, Span,
     journal::SnapshotSeal,
     message::{Admin, Body, ClientRequest, ClientResponse, DurableSnapshot, Hello, PeerMessage, ReadMode},
-    quorum::QuorumSpec,
-    time::Span,
 };
 
 fn calm() -> Scenario {

@@ -10,9 +10,8 @@ use super::{
 use crate::scenario::{End, event::Subject};
 use iosdb_checker::history;
 use iosdb_core::{
+    ConnectionId, DiskAction, NodeId, OpId,
     client::Outcome,
-    ids::{ConnectionId, NodeId, OpId},
-    interface::DiskAction,
     journal::{Fact, facts},
 };
 

@@ -26,11 +26,8 @@ use crate::{
 };
 use iosdb_checker::history::Outcome;
 use iosdb_core::{
-    client::ClientNote,
-    ids::{Digest, Index, NodeId, NodeSet, OpId, View},
-    interface::{DiskError, Fault, FileId, Note},
+    Digest, DiskError, Fault, FileId, Index, NodeId, NodeSet, Note, OpId, Span, Time, View, client::ClientNote,
     journal::Fact,
-    time::{Span, Time},
 };
 
 mod display;

@@ -10,11 +10,10 @@ use crate::{choice::Stream, oracle::Oracle, outcome::Counter};
 use bytes::Bytes;
 use iosdb_checker::history::{self, LeftOut};
 use iosdb_core::{
+    NodeId, Revision, Span,
     client::{ClientInput, WatchEnd, WatchId},
-    ids::{NodeId, Revision},
     message::Refusal,
     service::Service,
-    time::Span,
 };
 use iosdb_store::{Event, Keys, List, Metadata, Pair, Watch};
 use std::collections::BTreeMap;
@@ -299,7 +298,7 @@ impl World {
 mod tests {
     use super::*;
     use crate::scenario::Scenario;
-    use iosdb_core::ids::LeaseId;
+    use iosdb_core::LeaseId;
     use iosdb_store::encode_list;
 
     const fn put<'a>(revision: u64, key: &'a [u8]) -> Event<'a> {

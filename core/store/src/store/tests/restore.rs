@@ -4,19 +4,10 @@ use crate::{BackupFilter, Keys, Operation, Store, request::encode};
 use alloc::{collections::BTreeSet, vec, vec::Vec};
 use core::slice;
 use iosdb_core::{
-    Node, NodeConfig,
+    Batch, BatchBuilder, Command, Configuration, ConfigurationDraft, ConfigurationHistory, Index, LeaseId, Node,
+    NodeConfig, NodeId, Options, RamDisk, Revision, Sequence, SessionId, Span, Stamp, Time,
     backup::*,
-    batch::{Batch, BatchBuilder, Command, Stamp},
-    configuration::{Configuration, ConfigurationDraft},
-    history::ConfigurationHistory,
-    ids::{Index, LeaseId, NodeId, Revision, Sequence, SessionId},
-    options::Options,
-    ram_disk::RamDisk,
-    service::{
-        Answer, Machine, Service,
-        snapshot::{Restorer, Snapshotter},
-    },
-    time::{Span, Time},
+    service::{Answer, Machine, Restorer, Service, Snapshotter},
 };
 
 /// A time of day in 2026, in microseconds.

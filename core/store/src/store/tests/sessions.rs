@@ -4,10 +4,8 @@ use crate::Store;
 use alloc::{format, vec::Vec};
 use bytes::Bytes;
 use iosdb_core::{
-    batch::{BatchBuilder, Command, Stamp},
-    ids::{Index, Sequence},
+    BatchBuilder, Command, Index, Sequence, Span, Stamp, Time,
     service::{Answer, Machine},
-    time::{Span, Time},
 };
 
 #[test]

@@ -3,12 +3,9 @@
 use crate::{Operation, Store, request::encode};
 use alloc::{vec, vec::Vec};
 use iosdb_core::{
-    batch::{Batch, BatchBuilder, Command, Stamp},
-    configuration::{Configuration, ConfigurationDraft},
-    history::ConfigurationHistory,
-    ids::{Index, NodeId, Sequence, SessionId, View},
-    service::{Answer, Machine, Service, snapshot::*},
-    time::{Span, Time},
+    Batch, BatchBuilder, Command, Configuration, ConfigurationDraft, ConfigurationHistory, Index, NodeId, Sequence,
+    SessionId, Span, Stamp, Time, View,
+    service::{Answer, Machine, Service, *},
 };
 use rand_chacha::{
     ChaCha8Rng,
@@ -99,7 +96,7 @@ impl<S: Service> Load<S> {
         blocks
     }
 
-    fn restore(&self, blocks: &[Vec<u8>]) -> Result<Restorer<S>, BadSnapshot> {
+    fn restore(&self, blocks: &[Vec<u8>]) -> Result<Restorer<S>, SnapshotError> {
         let mut restorer = Restorer::begin(&self.machine, self.history.latest());
         blocks.iter().try_for_each(|block| restorer.take(block)).map(|()| restorer)
     }

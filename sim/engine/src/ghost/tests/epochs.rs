@@ -1,7 +1,7 @@
 //! Tests of the rules about changes of the configuration.
 
 use super::*;
-use iosdb_core::{configuration::Change, journal::Entered, membership::Addresses};
+use iosdb_core::{Addresses, Change, journal::Entered};
 
 fn disks() -> Vec<DiskNonce> {
     (0..3).map(DiskNonce).collect()

@@ -6,14 +6,10 @@ mod epochs;
 
 use super::*;
 use iosdb_core::{
-    batch::{Batch, BatchBuilder, Command, Stamp},
-    configuration::ConfigurationDraft,
-    ids::{ConnectionId, Digest, DiskNonce, Incarnation},
-    interface::{Learned, StepDown},
+    Batch, BatchBuilder, Command, ConfigurationDraft, ConnectionId, Digest, DiskNonce, Incarnation, Learned,
+    QuorumSpec, Span, Stamp, StepDown,
     journal::{Identity, RecoveredEntry},
     message::{Hello, Promise, PromiseEntry, ReadMode, Refusal, RequestKey, Unknown},
-    quorum::QuorumSpec,
-    time::Span,
 };
 
 const N0: NodeId = NodeId(0);

@@ -7,10 +7,7 @@ use crate::scenario::{
     fields::{Record, Value},
     parse::{Words, node, record, span},
 };
-use iosdb_core::{
-    ids::{NodeId, NodeSet, View},
-    time::Span,
-};
+use iosdb_core::{NodeId, NodeSet, Span, View};
 use std::fmt;
 
 /// True if the whole machine loses power, which may lose unsynced writes. False if only the process dies; the page

@@ -8,7 +8,7 @@ use crate::scenario::{
     fields::Value,
     parse::{Words, unknown},
 };
-use iosdb_core::{configuration::Configuration, ids::Epoch, level, membership::Setting, time::Span};
+use iosdb_core::{Configuration, Epoch, Setting, Span};
 use std::fmt;
 
 /// `KEY=VALUE ...`: the settings that a change sets, and the level that it has at least. The others stay as they are.
@@ -69,12 +69,12 @@ impl Argument for Settings {
 
     fn check(&self, scenario: &Scenario, _: bool) -> Result<(), String> {
         check::require(
-            self.level.is_none_or(|level| (level::FIRST_LEVEL..=level::NEWEST_LEVEL).contains(&level)),
+            self.level.is_none_or(|level| (iosdb_core::FIRST_LEVEL..=iosdb_core::NEWEST_LEVEL).contains(&level)),
             || {
                 format!(
                     "a change raises the level to {} at least and {} at most",
-                    level::FIRST_LEVEL,
-                    level::NEWEST_LEVEL
+                    iosdb_core::FIRST_LEVEL,
+                    iosdb_core::NEWEST_LEVEL
                 )
             },
         )?;

@@ -16,10 +16,7 @@ use super::{
     check, line,
     parse::{Words, unknown},
 };
-use iosdb_core::{
-    ids::{Index, NodeId, NodeSet},
-    time::Span,
-};
+use iosdb_core::{Index, NodeId, NodeSet, Span};
 use std::fmt;
 
 macro_rules! faults {

@@ -2,10 +2,7 @@
 
 use super::*;
 use crate::scenario::{Liveness, Scenario};
-use iosdb_core::{
-    caller::Caller,
-    ids::{Index, SessionId},
-};
+use iosdb_core::{Caller, Index, SessionId};
 
 type Case = (&'static str, fn(&mut World, Time, NodeId, NodeId));
 

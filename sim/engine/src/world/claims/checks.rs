@@ -9,7 +9,7 @@
 use super::{GUARDED, QUEUE};
 use crate::{coverage::sometimes, oracle::Oracle, outcome::Counter, scenario::ClaimKind, world::World};
 use bytes::Bytes;
-use iosdb_core::ids::Revision;
+use iosdb_core::Revision;
 use iosdb_store::{
     Event,
     recipes::{Fence, Holding, Leader},

@@ -19,10 +19,9 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
+    NodeId, Span, Time,
     client::{Ask, ClientInput, ClientOutput, OperationId, Outcome, WatchEnd, WatchId, WhyNotDone, WhyUnknown},
-    ids::NodeId,
     message::Refusal,
-    time::{Span, Time},
 };
 use iosdb_store::{
     List, Operation, Transaction, encode_list,

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::scenario::{Scenario, Workload};
-use iosdb_core::ids::{LeaseId, Revision};
+use iosdb_core::{LeaseId, Revision};
 use iosdb_store::{Event, Metadata, Pair, recipes::Leader};
 
 const BROKEN: Option<Oracle> = Some(Oracle::Lock);

@@ -3,7 +3,7 @@
 use super::{CrashDamage, Persistence, SECTOR, UnsyncedWrite};
 use crate::world::extents::Extents;
 use bytes::Bytes;
-use iosdb_core::interface::FileId;
+use iosdb_core::FileId;
 
 /// A write that no sync has covered yet.
 #[derive(Clone, Debug)]

@@ -3,14 +3,8 @@
 use super::*;
 use crate::scenario::Liveness;
 use iosdb_core::{
-    batch::Batch,
-    configuration::ConfigurationDraft,
-    ids::{DiskNonce, OpId},
-    interface::{DiskResult, Output},
+    Batch, ConfigurationDraft, DiskNonce, DiskResult, JournalOptions, OpId, Output, QuorumSpec, Span, Time,
     journal::{self, Journal, Record},
-    options::JournalOptions,
-    quorum::QuorumSpec,
-    time::{Span, Time},
 };
 
 const N0: NodeId = NodeId(0);

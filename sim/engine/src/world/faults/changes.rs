@@ -11,9 +11,7 @@ use crate::{
     world::{World, scheduled::Scheduled},
 };
 use iosdb_core::{
-    configuration::{self, Configuration},
-    ids::{Epoch, NodeId},
-    membership::{Edit, Roster},
+    Configuration, Edit, Epoch, NodeId, Roster,
     message::{Admin, ClientRequest},
 };
 
@@ -48,7 +46,7 @@ impl World {
     /// no such member, or if it is down or paused.
     fn ask_to_set(&mut self, target: Target, Settings { values, level }: &Settings) -> bool {
         let Some(roster) = self.roster_of(target) else { return false };
-        let mut change = configuration::Change::of_settings(roster.in_force.epoch.next(), roster.in_force.draft);
+        let mut change = iosdb_core::Change::of_settings(roster.in_force.epoch.next(), roster.in_force.draft);
         values.iter().for_each(|setting| setting.apply(&mut change.draft));
         change.level = level.unwrap_or(roster.level);
         self.outcome.counters.count(Counter::ChangesAsked);
@@ -75,7 +73,7 @@ impl World {
     }
 
     /// Asks for a change, if the fault budget admits it.
-    fn ask_for_change(&mut self, node: NodeId, change: configuration::Change, force: bool) {
+    fn ask_for_change(&mut self, node: NodeId, change: iosdb_core::Change, force: bool) {
         if Configuration::new(change.draft.clone()).is_ok_and(|configuration| !self.budget.admit(configuration)) {
             return;
         }

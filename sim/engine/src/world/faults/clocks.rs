@@ -11,7 +11,7 @@ use crate::{
     scenario::faults::{Jump, Shift, Skew},
     world::{World, trace_event::FaultText},
 };
-use iosdb_core::ids::NodeId;
+use iosdb_core::NodeId;
 
 impl Fault for Skew {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {

@@ -12,7 +12,7 @@ use crate::{
         trace_event::{FaultText, TraceEvent},
     },
 };
-use iosdb_core::{ids::NodeId, time::Span};
+use iosdb_core::{NodeId, Span};
 use std::mem;
 
 impl Fault for SlowDown {

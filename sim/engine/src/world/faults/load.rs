@@ -9,7 +9,7 @@ use crate::{
     },
     world::{World, client::Origin, scheduled::Scheduled, trace_event::FaultText},
 };
-use iosdb_core::{ids::NodeId, time::Span};
+use iosdb_core::{NodeId, Span};
 
 /// The number of keys that a load writes.
 const KEYS: u32 = 4;

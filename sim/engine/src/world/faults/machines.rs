@@ -10,8 +10,7 @@ use crate::{
     world::{World, trace_event::TraceEvent},
 };
 use iosdb_core::{
-    ids::NodeId,
-    interface::Input,
+    Input, NodeId,
     message::{Admin, ClientRequest},
 };
 

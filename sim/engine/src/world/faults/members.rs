@@ -12,13 +12,7 @@ use crate::{
     },
     world::{World, lying_disk::DiskVersion, scheduled::Scheduled, trace_event::FaultText},
 };
-use iosdb_core::{
-    ids::{Epoch, NodeId, NodeSet},
-    journal,
-    membership::{Edit, Roster, Setting},
-    quorum::QuorumSpec,
-    time::Span,
-};
+use iosdb_core::{Edit, Epoch, NodeId, NodeSet, QuorumSpec, Roster, Setting, Span, journal};
 
 /// How long a machine with an empty disk takes to start.
 const JOINS_AFTER: Span = Span::millis(10);

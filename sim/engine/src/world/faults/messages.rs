@@ -6,11 +6,7 @@ use crate::{
     scenario::faults::{Miscount, Outbid},
     world::{World, trace_event::FaultText},
 };
-use iosdb_core::{
-    ids::{NodeId, View},
-    interface::Input,
-    message::PeerMessage,
-};
+use iosdb_core::{Input, NodeId, View, message::PeerMessage};
 
 impl Fault for Miscount {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {

@@ -21,7 +21,7 @@ use super::{
     trace_event::{FaultText, TraceEvent},
 };
 use crate::scenario::Action;
-use iosdb_core::ids::NodeId;
+use iosdb_core::NodeId;
 use std::fmt;
 
 /// The behaviour of a fault.

@@ -11,10 +11,8 @@ use crate::{
 use bytes::Bytes;
 use iosdb_checker::history::Outcome;
 use iosdb_core::{
-    ids::{Index, NodeId, Sequence, SessionId},
-    interface::Input,
+    Index, Input, NodeId, Sequence, SessionId, Span,
     message::{Admin, Body, ClientRequest, ClientResponse, ReadMode, Refusal, RequestKey},
-    time::Span,
 };
 use iosdb_store::Operation;
 

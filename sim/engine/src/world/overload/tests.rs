@@ -2,10 +2,7 @@
 
 use super::*;
 use bytes::Bytes;
-use iosdb_core::{
-    batch::{BatchBuilder, Stamp},
-    ids::Index,
-};
+use iosdb_core::{BatchBuilder, Index, Stamp};
 
 const N0: NodeId = NodeId(0);
 const N1: NodeId = NodeId(1);

@@ -3,7 +3,7 @@
 use super::{DiskWork, Loss, MessageId, TraceEvent};
 use crate::{scenario::argument::Keyword, world::disk::CrashDamage};
 use iosdb_checker::history::{Answer, Outcome};
-use iosdb_core::{journal::Fact, time::Span};
+use iosdb_core::{Span, journal::Fact};
 use std::fmt;
 
 impl fmt::Display for Loss {

@@ -9,9 +9,9 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
+    Span, Time,
     client::Outcome,
     message::{Body, ClientRequest},
-    time::{Span, Time},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
